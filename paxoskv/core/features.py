@@ -7,6 +7,7 @@ GROUPED_RESENDS: Final = "grouped-resends"
 REPLICA_CHECKSUMS: Final = "replica-checksums"
 RETRYABLE_WRITES: Final = "retryable-writes"
 SCRIPT_RIGHTS: Final = "script-rights"
+STAGED_MOVES: Final = "staged-moves"
 TAKE_OVER: Final = "take-over"
 TRANSACTION_GROUPS: Final = "transaction-groups"
 TRANSACTIONS: Final = "transactions"
@@ -16,7 +17,16 @@ WRITE_DIGESTS: Final = "write-digests"
 
 BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 """The features of the oldest release that can be a peer."""
-ALL: Final = (*BASELINE, GROUPED_RESENDS, REPLICA_CHECKSUMS, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS, WRITE_DIGESTS)
+ALL: Final = (
+    *BASELINE,
+    GROUPED_RESENDS,
+    REPLICA_CHECKSUMS,
+    STAGED_MOVES,
+    TAKE_OVER,
+    TRANSACTION_GROUPS,
+    TRANSACTIONS,
+    WRITE_DIGESTS,
+)
 """The features that turn on by themselves."""
 ON_DEMAND: Final = (SCRIPT_RIGHTS,)
 """These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import sys
 import uuid
 
 from harness.members import close_server
@@ -10,7 +11,35 @@ from paxoskv.client.admin import members
 from paxoskv.core import features
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.membership.standby import StandbyProtocol
+from paxoskv.tools.local.launcher import NodeProcess
 from paxoskv.wire.members import Candidate, JoinRequest
+
+_WITHOUT_STAGING = """
+import runpy
+from paxoskv.core.cluster.map import ClusterMap
+ClusterMap.stage_move = lambda joint: joint
+runpy.run_module("paxoskv", run_name="__main__")
+"""
+
+
+def restart_without_staging(cluster):
+    """Make node 1 count on a joiner at once. With real processes, losing one just after its activation is a race."""
+    cluster.stop(1)
+    path = cluster.config.path
+    command = [
+        sys.executable,
+        "-c",
+        _WITHOUT_STAGING,
+        "serve",
+        "--config",
+        str(path),
+        "--node",
+        "1",
+        "--stop-with-stdin",
+    ]
+    command += cluster.options_for(1, cluster.config.node(1))
+    cluster.nodes[1] = NodeProcess(cluster.config.node(1), command, path.with_name("node-1.log"), False)
+    cluster.wait_ready(1)
 
 
 async def admit_without_starting(kv, cluster, number):

@@ -165,7 +165,7 @@ async def wait_for_move(
     """Return the members once the move of this map epoch, if it has one, has finished or was aborted."""
 
     def has_ended(members: wire.MemberList) -> bool:
-        if members.epoch == epoch and members.moving:
+        if members.epoch in (epoch - 1, epoch) and members.moving:  # A move is staged in the epoch before its own.
             on_progress(members)
         return members.epoch > epoch or (members.epoch == epoch and not members.moving)
 

@@ -36,17 +36,18 @@ class Handover:
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
         self._epoch = -1
+        """Identifies the move. A replica that was reached while it was staged keeps counting once it is joint."""
         self._live_until: dict[int, float] = {}
 
     def begin(self, joint: ClusterMap, reachable: Collection[int], now: float) -> None:
         """Note a new map. Only a node that sees a move begin can know that a replica has been dead throughout."""
-        if joint.epoch > self._epoch and joint.tolerated_failures([*reachable, *_joining(joint)]) >= 0:
+        if joint.joint_epoch > self._epoch and joint.tolerated_failures([*reachable, *_joining(joint)]) >= 0:
             self._reset(joint, now + self._grace_s)
 
     def record_reachable(self, joint: ClusterMap, reachable: Collection[int], now: float) -> None:
         """Note the nodes that this node, or some peer, reaches now."""
         after_reboot = now + _REBOOT_FACTOR * self._grace_s
-        if joint.epoch > self._epoch:
+        if joint.joint_epoch > self._epoch:
             self._reset(joint, after_reboot)
         # Without a quorum, this node may be the one that is cut off.
         is_cut_off = joint.tolerated_failures(reachable) < 0
@@ -57,7 +58,7 @@ class Handover:
                 self._live_until[node] = max(self._live_until.get(node, now), now + self._grace_s)
 
     def _reset(self, joint: ClusterMap, live_until: float) -> None:
-        self._epoch, self._live_until = joint.epoch, dict.fromkeys(joint.ids, live_until)
+        self._epoch, self._live_until = joint.joint_epoch, dict.fromkeys(joint.ids, live_until)
 
     def live_nodes(self, now: float) -> list[int]:
         """Return the members that may be running."""

@@ -6,6 +6,11 @@ Epoch 0 is computed from cluster.toml. Every later map is chosen by consensus as
 
 While a range is joint, its requests need a majority of the old replicas and a majority of the new ones. Raft mode uses
 the same maps, with one range on all members.
+
+A new node cannot start to vote until a chosen map lists it. In Paxos mode, a move that adds nodes is therefore first
+chosen as a *staged* map, which announces the new replicas while only the old ones vote (M16):
+
+    stable --begin_move and stage_move--> staged --activate_move--> joint, or --abort_move--> stable
 """
 
 from bisect import bisect_right
@@ -66,6 +71,8 @@ class Move(Struct, frozen=True, array_like=True):
     leaving: Nodes
     replicas: _Count
     """The replication factor after the move."""
+    staged_at: _Count = 0
+    """The epoch in which the move is or was staged, or 0 if it began as a joint map."""
 
 
 class ClusterMap(Struct, frozen=True, array_like=True):
@@ -121,13 +128,32 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         return decoded
 
     def replica_sets(self) -> tuple[tuple[int, ...], ...]:
-        """Return the distinct replica sets, from before and after any move in progress."""
-        return tuple(sorted({nodes for each in self.ranges for nodes in (each.old, each.new)}))
+        """Return the distinct replica sets that vote, from before and after any move in progress."""
+        return tuple(sorted({nodes for each in self.in_force().ranges for nodes in (each.old, each.new)}))
 
     def encode(self) -> bytes:
         """Return the map as it is stored and sent."""
-        # Nodes compare encoded maps, and release 0.2.0 encodes no routing.
-        return msgspec.msgpack.encode(astuple(self)[:-1] if self.routing == PREFERRED else self)
+        # Nodes compare encoded maps, and release 0.2.0 encodes no routing. Those up to 0.4.0 encode no `staged_at`.
+        fields = [astuple(each)[:-1] if type(each) is Move and not each.staged_at else each for each in astuple(self)]
+        return msgspec.msgpack.encode(fields[:-1] if self.routing == PREFERRED else fields)
+
+    @property
+    def is_staged(self) -> bool:
+        """Whether a move waits for its new nodes to start. Until then, no range's `new` replicas have any effect."""
+        return self.move is not None and self.move.staged_at == self.epoch
+
+    @property
+    def joint_epoch(self) -> int:
+        """This map's epoch, or the next if it is staged. Both maps of one move give the same number."""
+        return self.epoch + self.is_staged
+
+    def has_move_of(self, epoch: int) -> bool:
+        """Whether a move is in progress, and this is its staged or its joint epoch."""
+        return self.move is not None and (self.move.staged_at or self.epoch) <= epoch <= self.joint_epoch
+
+    def in_force(self) -> "ClusterMap":
+        """Return a view whose ranges list only the replicas that vote now. It must not be stored or proposed."""
+        return replace(self, ranges=self.abort_move().ranges) if self.is_staged else self
 
     @property
     def ids(self) -> Nodes:
@@ -153,7 +179,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
     def tolerated_failures(self, available: Iterable[int]) -> int:
         """Return how many more nodes may fail before some slot has no quorum. Negative if one has none already."""
         up = set(available)
-        sets = [nodes for each in self.ranges for nodes in (each.old, each.new)]
+        sets = [nodes for each in self.in_force().ranges for nodes in (each.old, each.new)]
         return min([spare_votes(nodes, up) for nodes in sets])
 
     def shared_zones(self) -> list[str]:
@@ -198,6 +224,20 @@ class ClusterMap(Struct, frozen=True, array_like=True):
             last_id=max(self.last_id, *target),
             move=Move(joining, tuple([node for node in self.ids if node not in target]), replicas),
         )
+
+    def stage_move(self) -> "ClusterMap":
+        """Return the staged map to propose in place of this result of `begin_move`."""
+        assert self.move is not None
+        # The new replicas enter an epoch later, so that until then they hold no slots (M8).
+        ranges = [
+            replace(each, since=tuple([epoch + (epoch == self.epoch) for epoch in each.since])) for each in self.ranges
+        ]
+        return replace(self, ranges=tuple(ranges), move=replace(self.move, staged_at=self.epoch))
+
+    def activate_move(self) -> "ClusterMap":
+        """Return the joint map that follows this staged one. It is safe at any time, like `begin_move`."""
+        assert self.is_staged
+        return replace(self, epoch=self.epoch + 1)
 
     def finish_move(self) -> "ClusterMap":
         """Return the stable map with the new replicas. Only an engine may propose it, once they have the data."""

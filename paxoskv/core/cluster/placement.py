@@ -74,14 +74,15 @@ class Placement:
 
     def __init__(self, cluster_map: ClusterMap) -> None:
         self.map = cluster_map
-        groups = {(each.old, each.new): ReplicaSet(each.old, each.new) for each in cluster_map.ranges}
+        voting = cluster_map.in_force()
+        groups = {(each.old, each.new): ReplicaSet(each.old, each.new) for each in voting.ranges}
         self.groups = list(groups.values())
         self.preferred = preferred_nodes(cluster_map) if cluster_map.routing == PREFERRED else {}
         """By a replica set's `old` nodes. Empty if the cluster spreads its keys."""
         self._by_slot: list[ReplicaSet] = []
         """Empty if all slots have the same replicas."""
         if len(groups) > 1:
-            for each, end in cluster_map.spans():
+            for each, end in voting.spans():
                 self._by_slot += [groups[each.old, each.new]] * (end - each.start)
 
     def replicas(self, key: bytes) -> ReplicaSet:

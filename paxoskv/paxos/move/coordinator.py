@@ -1,7 +1,10 @@
-"""Rules M1, M6 and M15: chooses cluster maps, spreads them, and finishes or aborts moves.
+"""Rules M1, M6, M15 and M16: chooses cluster maps, spreads them, and activates, finishes or aborts moves.
 
 The map is an ordinary register, changed by compare-and-swap. Every node runs a coordinator, and none has durable state
 of its own, so a move survives the crash of whichever node began it.
+
+A staged move has nothing to copy, so the two fields of a `MapStatus` then say whether it can become joint without a
+stall: `synced` means that the sender could vote, and `steps` counts the joining nodes that have told it the same.
 """
 
 from collections.abc import Callable
@@ -64,7 +67,11 @@ class MoveCoordinator(Component):
         self._successor: ClusterMap | None = None
         """The map to write once the read in flight has returned its predecessor."""
         self._final: ClusterMap | None = None
-        """The final map that this node has last proposed by itself."""
+        """The final map, or the joint map of a staged move, that this node has last proposed by itself."""
+        self._linked: set[int] = set()
+        """During a staged move: the peers that hear from all joining nodes."""
+        self._links_due = inf
+        """When a staged move whose new replicas could vote stops waiting for the other peers."""
         self._wake = 0.0
 
     # Choosing.
@@ -124,6 +131,7 @@ class MoveCoordinator(Component):
         context = self._context
         if chosen.epoch > context.epoch:
             self._synced, self._confirmed, self._progress = set(), None, {}
+            self._linked, self._links_due = set(), inf
             self.handover.begin(chosen, {context.node, *context.up}, context.now)
             self.abort.clear()
             self._install(chosen)
@@ -147,7 +155,9 @@ class MoveCoordinator(Component):
         context = self._context
         encoded = self._store.latest.map if self._epochs.get(peer, 0) < context.epoch else b""
         self._sent_at[peer] = context.now
-        context.send(peer, MapStatus(context.epoch, encoded, self._sync.is_ready, self._sync.steps))
+        is_staged = context.placement.map.is_staged
+        steps = len(self._joining() & self._reachable_synced()) if is_staged else self._sync.steps
+        context.send(peer, MapStatus(context.epoch, encoded, self._sync.is_ready, steps))
 
     def on_status(self, sender: int, status: MapStatus) -> None:
         """Learn a peer's map and progress. Reply to acknowledge a map, or if the epochs differ."""
@@ -158,6 +168,10 @@ class MoveCoordinator(Component):
             self._send_status(sender)
         if status.epoch == self._context.epoch:
             self._record_progress(sender, status.synced, status.steps)
+            if self._context.placement.map.is_staged and status.steps == len(self._joining()):
+                self._linked.add(sender)
+            else:
+                self._linked.discard(sender)
 
     def _record_progress(self, node: int, synced: bool, steps: int) -> None:
         if synced:
@@ -187,7 +201,7 @@ class MoveCoordinator(Component):
         return self._wake if context.epoch and (context.placement.map.move is not None or self._uninformed()) else inf
 
     def tick(self) -> None:
-        """Repeat this node's status, and finish the move if it is ready."""
+        """Repeat this node's status, and advance the move if it is ready."""
         context = self._context
         if self.deadline() > context.now:
             return
@@ -197,12 +211,48 @@ class MoveCoordinator(Component):
         if context.placement.map.move is not None:
             self._record_progress(context.node, self._sync.is_ready, self._sync.steps)
             self.handover.record_reachable(context.placement.map, {context.node, *context.up}, context.now)
-            if not self._awaits_member() and self._is_synced() and not self._drops_live_copy(self._reachable_synced()):
+            if context.placement.map.is_staged:
+                self._activate_if_ready()
+            elif (
+                not self._awaits_member() and self._is_synced() and not self._drops_live_copy(self._reachable_synced())
+            ):
                 self._finish()
             else:
                 self._postpone_finish()
         if self._is_unsure:
             self.refresh()
+
+    # Activating.
+
+    def _activate_if_ready(self) -> None:
+        """Propose the joint map of a staged move, once its quorums can answer every node at once (M16)."""
+        context, staged = self._context, self._context.placement.map
+        if context.node in self._joining():
+            return  # It cannot tell a member that is down from one that it has yet to connect to.
+        if not self._can_vote(self._reachable_synced()):
+            self._links_due = inf
+            self._postpone_finish()
+            return
+        # Any member may coordinate a key, so each needs its own links to the new nodes. The wait is limited, because
+        # one broken link must not hold up the move, and clients leave a node that reaches no quorum.
+        self._links_due = min(self._links_due, context.now + context.timing.sync_grace_s)
+        if context.now < self._links_due and not self._linked.issuperset(context.up.intersection(staged.ids)):
+            self._postpone_finish()
+        elif self._confirmed is None:
+            # A node that has waited for a slower one may have lost its power since, and still count as reachable.
+            self._confirmed = {context.node}
+        elif not self._is_busy and self._can_vote(self._confirmed & self._synced):
+            self._confirmed, self._final = None, staged.activate_move()
+            self._swap(self._final)
+
+    def _can_vote(self, ready: set[int]) -> bool:
+        """Whether these nodes include all that join, and a majority of each range's new replicas."""
+        ranges = self._context.placement.map.ranges
+        return ready.issuperset(self._joining()) and all([is_majority(each.new, ready) for each in ranges])
+
+    def _joining(self) -> set[int]:
+        move = self._context.placement.map.move
+        return set() if move is None else set(move.joining)
 
     # Finishing.
 
@@ -218,7 +268,7 @@ class MoveCoordinator(Component):
             self._swap(self._final)
 
     def _postpone_finish(self) -> None:
-        """Forget the confirmations, and withdraw a final map that still waits for its read."""
+        """Forget the confirmations, and withdraw a map that still waits for its read."""
         self._confirmed = None
         if self._successor is self._final:
             self._successor = None

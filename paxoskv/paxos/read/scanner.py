@@ -353,7 +353,7 @@ def _slots_of(groups: list[ReplicaSet], cluster_map: ClusterMap) -> int:
     """Return the bit set of the slots that these replica sets hold."""
     members = [(group.old, group.new) for group in groups]
     slots = 0
-    for each, end in cluster_map.spans():
+    for each, end in cluster_map.in_force().spans():
         if (each.old, each.new or each.old) in members:
             slots |= (1 << end) - (1 << each.start)
     return slots

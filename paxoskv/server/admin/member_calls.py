@@ -79,7 +79,10 @@ class MemberCalls:
             return wire.ChangeReply("undecided", str(error))
         except Unavailable as error:
             return wire.ChangeReply("busy" if isinstance(error, move_plan.Busy) else "refused", str(error))
-        return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))
+        # Clients of all releases take any later epoch for the end of the move.
+        return wire.ChangeReply(
+            "accepted", "", joint.joint_epoch, move_plan.transfers(joint), move_plan.warnings(joint)
+        )
 
     @contextlib.contextmanager
     def _log_change(self, author: str, fields: dict[str, object]) -> Iterator[None]:
@@ -103,7 +106,7 @@ class MemberCalls:
             await self._members.abort(epoch, dry_run)
         except (move_plan.Busy, OutcomeUnknown):
             current, up = self._context.cluster_map, self._reachable()
-            if current.epoch != epoch:
+            if not current.has_move_of(epoch):
                 raise
             move_plan.check_abort_quorum(current, up)
             if reason := move_plan.explain_late_abort(current, up):
@@ -316,7 +319,7 @@ class MemberCalls:
     async def _resume_join(self, caller: Session, candidate: wire.Candidate) -> wire.JoinReply:
         """Repeat the admission of the node that the current move adds. Its random disk name is the credential.
 
-        Checking a login needs a quorum, and a single node that is growing has none until the new node runs.
+        Checking a login needs a quorum, and a single node that is growing may have none until the new node runs.
         """
         admission, move = self._admission(candidate), self._context.cluster_map.move
         return wire.JoinReply(admission if admission and move and admission.node in move.joining else None)

@@ -63,7 +63,8 @@ class RestoreState:
             await self.read(POLL_S)
 
     def _reaches_quorum(self) -> bool:
-        slots, reachable = self._context.cluster_map.range_of(key_slot(RESTORE_KEY)), self._dispatcher.reachable_nodes()
+        slots = self._context.cluster_map.in_force().range_of(key_slot(RESTORE_KEY))
+        reachable = self._dispatcher.reachable_nodes()
         return is_majority(slots.old, reachable) and is_majority(slots.new, reachable)
 
     async def read(self, timeout_s: float = wire.STEP_S_MAX) -> tuple[wire.RestoreProgress | None, int]:

@@ -49,7 +49,8 @@ def may_serve_unconfirmed(table: UserTable | None, cluster_map: ClusterMap, reac
 
     if table is None or not table.users:
         return False
-    return not has_quorum(cluster_map.range_of(key_slot(USERS_KEY))) and any(map(has_quorum, cluster_map.ranges))
+    voting = cluster_map.in_force()
+    return not has_quorum(voting.range_of(key_slot(USERS_KEY))) and any(map(has_quorum, voting.ranges))
 
 
 def has_seen_users(storage: Storage) -> bool:

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxoskv.core import operations
+from paxoskv.core import features, operations
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.cluster.reconfiguration import MoveProgress
@@ -134,7 +134,7 @@ class Members:
     # Changing.
 
     def preview(self, planner: Planner) -> ClusterMap | None:
-        """Return the joint map for a change, or None if none is needed. Raises BadRequest, Busy and NoQuorum."""
+        """Return the first map of a change, or None if none is needed. Raises BadRequest, Busy and NoQuorum."""
         current = self._context.cluster_map
         if (target := planner(current)) is None:
             return None
@@ -150,6 +150,13 @@ class Members:
         move_plan.check_quorums(joint, [*self._peers.reachable_voters(), *joint.move.joining])
         # A change of placement supersedes every cluster.toml in use, which would otherwise undo it.
         config_epoch = self._peers.newest_file_epoch if placement(joint) != placement(current) else 0
+        # Raft mode has learners instead. An earlier release would take a staged map for a joint one, and finish it.
+        if (
+            joint.move.joining
+            and self._context.config.mode == "paxos"
+            and features.STAGED_MOVES in self._cluster.features
+        ):
+            joint = joint.stage_move()
         return replace(
             joint,
             version_floor=max(current.version_floor, target.version_floor),
@@ -236,15 +243,16 @@ class Members:
     async def abort(self, epoch: int, dry_run: bool) -> None:
         """End the move of this epoch, which may still finish first. Raises BadRequest, Busy and OutcomeUnknown."""
         current = self._context.cluster_map
-        if current.epoch < epoch:
+        if current.joint_epoch < epoch:
             raise Busy(f"node {self._context.id} has not learned of the move")
-        if current.epoch > epoch or current.move is None:
+        if not current.has_move_of(epoch):
             return
-        if all(each.old == each.new for each in current.ranges):
+        if not current.is_staged and all(each.old == each.new for each in current.ranges):
             # `raise_version_floor` relies on this: an aborted move leaves the version floor in the map, unenforced.
             raise BadRequest("this move transfers no slots and cannot be aborted; it finishes by itself")
-        if not dry_run:
-            await self._propose(current.abort_move())
+        # The abort of a staged move can lose its epoch to the joint map, and is then needed once more.
+        while not dry_run and self._context.cluster_map.has_move_of(epoch):
+            await self._propose(self._context.cluster_map.abort_move())
 
     async def raise_version_floor(self, version_floor: int) -> None:
         """Return once all later writes get versions above `version_floor`. Raises Unavailable without a quorum."""

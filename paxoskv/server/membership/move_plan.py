@@ -247,7 +247,7 @@ def check_abort_quorum(joint: ClusterMap, available: Collection[int]) -> None:
 
 def explain_late_abort(joint: ClusterMap, available: Collection[int]) -> str:
     """Return why the old replicas could not decide an abort, or "" if the move can still finish."""
-    new = joint.range_of(key_slot(MAP_KEY)).new
+    new = joint.in_force().range_of(key_slot(MAP_KEY)).new
     if is_majority(new, available):
         return ""
     down = named([node for node in new if node not in available])

@@ -4,6 +4,7 @@ from typing import Final, NamedTuple
 
 from paxoskv.core.cluster.handover import awaited_replicas
 from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -89,7 +90,8 @@ class MoveWatch:
             return f"is unreachable from node {self._context.id}" if unchanged_s >= _UNREACHABLE_S else ""
         if disk in _DISK_FAULTS:
             return _DISK_FAULTS[disk]
-        is_synced = progress.synced and progress.durable_epoch >= self._epoch
+        has_nothing_to_copy = progress.synced or self._context.cluster_map.is_staged
+        is_synced = has_nothing_to_copy and progress.durable_epoch >= self._epoch
         return "reports no progress" if not is_synced and unchanged_s >= _STALLED_S else ""
 
     def _explain(self, joint: ClusterMap, live: list[int]) -> Wait:
@@ -102,6 +104,8 @@ class MoveWatch:
             if missing := awaited_replicas(joint, each, sound, live):
                 kept.update([node for node in each.old if node not in each.new and node in live])
             awaited.update(missing, [node for node in each.new if node not in each.old and faults[node]])
+            if joint.is_staged and not is_majority(each.new, sound):
+                awaited.update([node for node in each.new if faults[node]])
         if not awaited:
             return Wait()
         nodes = sorted(awaited)

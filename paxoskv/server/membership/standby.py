@@ -1,7 +1,7 @@
 """The peer port of a node that is waiting to join, and the probe with which a member checks it.
 
-A new member counts in quorums as soon as the joint map is chosen. Admitting one that the others cannot reach could stop
-a small cluster for good, so the admitting member first connects to the advertised address.
+A new member that the others cannot reach would hold up its move and, where moves are not staged (M16), could stop a
+small cluster. The admitting member therefore first connects to the advertised address.
 """
 
 import asyncio

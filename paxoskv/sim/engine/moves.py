@@ -68,6 +68,8 @@ class Moves:
             return
         assert installed.epoch == previous.epoch + 1, f"(M1) no node has installed epoch {installed.epoch - 1}"
         members.cluster_map = installed
+        if installed.has_move_of(previous.epoch):
+            return  # A staged move has become joint.
         if installed.move is not None:
             self.marks["moves begun"] += 1
             for node in installed.move.joining:
@@ -77,6 +79,7 @@ class Moves:
                 self._timeline.after(delay_s, self._lose_joiners, installed, installed.move.joining)
             return
         if installed == previous.finish_move():
+            assert not previous.is_staged, "(M16) a move has finished without a joint epoch"
             self.marks["moves finished"] += 1
             self._restore_joiners()
         else:
@@ -90,7 +93,7 @@ class Moves:
     def _lose_joiners(self, joint: ClusterMap, joining: tuple[int, ...]) -> None:
         """Stop the joiners. Unless one of them may have synced, the move has to end without them."""
         members = self._members
-        if members.cluster_map is not joint:
+        if not members.cluster_map.has_move_of(joint.epoch):
             return
         self._lost = [members.everybody[node] for node in joining]
         restore_at = self._timeline.now + _PATIENCE_S if any(map(_may_have_synced, self._lost)) else inf
@@ -100,12 +103,12 @@ class Moves:
         self._abort_until_ended(joint, members.everybody[node], restore_at)
 
     def _abort_until_ended(self, joint: ClusterMap, replica: Replica, restore_at: float) -> None:
-        if self._members.cluster_map is not joint:
+        if not self._members.cluster_map.has_move_of(joint.epoch):
             return
         if self._timeline.now >= restore_at:
             self._restore_joiners()
             return
-        replica.propose_map(joint.abort_move())
+        replica.propose_map(self._members.cluster_map.abort_move())
         self._timeline.after(_ABORT_INTERVAL_S, self._abort_until_ended, joint, replica, restore_at)
 
     def _restore_joiners(self) -> None:

@@ -196,7 +196,7 @@ def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
         hosts.run("paxoskv certs --config cluster.toml")
         start(4)
         found = json.loads(hosts.run("paxoskv member apply --config cluster.toml --json"))
-        assert (found["epoch"], [each["id"] for each in found["members"]]) == (2, [1, 2, 3, 4, 7, 8])
+        assert (found["epoch"], [each["id"] for each in found["members"]]) == (3, [1, 2, 3, 4, 7, 8])
         hosts.run(f"paxoskv member remove 127.0.0.4 {endpoint}", code=2)
         hosts.stop(21, 22)
         assert hosts.run(f"paxoskv get key {endpoint}") == "value"

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from harness.joiners import lose_joiner
+from harness.joiners import lose_joiner, restart_without_staging
 from harness.members import (
     growable_cluster,
     member_command,
@@ -36,6 +36,7 @@ from paxoskv.wire.security.users import Rights
 
 async def test_a_single_node_is_not_ready_until_it_aborts_the_join_of_a_lost_node(tmp_path):
     with growable_cluster(tmp_path, 1, http=True) as cluster:
+        restart_without_staging(cluster)
         async with paxoskv.connect(cluster.endpoints) as kv:
             expected = await write_keys(kv, 10)
             await lose_joiner(kv, cluster, 2)
@@ -55,6 +56,7 @@ async def is_refused_for_unconfirmed_users(kv):
 
 async def test_only_an_admin_aborts_while_the_users_cannot_be_confirmed(tmp_path):
     with growable_cluster(tmp_path, 1) as cluster:
+        restart_without_staging(cluster)
         async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:
             await call(kv, users.ADD, users.UserChange("root", "root-secret", Rights(admin=True)), type(None))
         async with paxoskv.connect(cluster.endpoints, user="root", password="root-secret", timeout=60) as kv:

@@ -9,7 +9,7 @@ import shutil
 from unittest.mock import AsyncMock
 
 import pytest
-from harness.joiners import admit_without_starting
+from harness.joiners import admit_without_starting, restart_without_staging
 from harness.members import (
     exit_code,
     growable_cluster,
@@ -112,6 +112,7 @@ async def test_a_lost_disk_is_replaced_at_the_same_address(tmp_path):
 
 async def test_a_join_resumes_although_logins_need_the_joining_node(tmp_path, monkeypatch):
     with growable_cluster(tmp_path, 1) as cluster:
+        restart_without_staging(cluster)
         async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:
             await call(kv, users.ADD, users.UserChange("root", "root-secret", Rights(admin=True)), type(None))
             with pytest.raises(paxoskv.AuthenticationFailed):

@@ -11,6 +11,8 @@ from paxoskv.core.errors import NotReached, OutcomeUnknown, Unavailable
 from paxoskv.server import config
 
 KEPT = {b"kept/%d" % number: b"%d" % number for number in range(40)}
+JOIN_EPOCHS = {"paxos": 3, "raft": 2}
+"""How many epochs a move takes if it adds nodes."""
 
 
 async def write_kept(kv):
@@ -56,9 +58,16 @@ async def admit_without_starting(stage):
     return joiner
 
 
-async def lose_joiner(stage):
-    """Return a joiner that was admitted, and lost its disk before it started."""
+async def lose_joiner(stage, is_joint=False):
+    """Return a joiner that was admitted, and lost its disk before it started.
+
+    With `is_joint`, Paxos mode counts on its vote, as if it had been lost just after it reported that it could vote.
+    """
     joiner = await admit_without_starting(stage)
+    if is_joint and stage.cluster.map.is_staged:
+        node = stage.server(1).node
+        node.context.loop.call_soon(node.context.spawn, node.members._propose(stage.cluster.map.activate_move()))
+        await stage.until(lambda: not node.context.cluster_map.is_staged)
     stage.cluster.lose(joiner, cuts_power=False)
     return joiner
 

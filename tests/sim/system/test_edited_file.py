@@ -7,7 +7,7 @@ import pytest
 
 from paxoskv.client.admin import members
 from paxoskv.wire.members import Remove
-from sim.system.changes import KEPT, edit_settings, read_kept, settled, write_kept
+from sim.system.changes import JOIN_EPOCHS, KEPT, edit_settings, read_kept, settled, write_kept
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -102,7 +102,7 @@ def test_an_edited_file_becomes_a_move_even_for_a_node_that_missed_the_first_one
         list_nodes(stage, [1, 2, 3, 5], epoch=2)
         new.start()
         stage.server(1).start()
-        assert (await settled(kv, 1, 2, 3, 5)).epoch == 4
+        assert (await settled(kv, 1, 2, 3, 5)).epoch == 2 + JOIN_EPOCHS[mode]
         stage.server(2).kill()
         assert await read_kept(kv) == KEPT
 

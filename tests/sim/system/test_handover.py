@@ -29,7 +29,7 @@ async def begin_replacement(stage, kv, old=3):
     await asyncio.sleep(1)
     stage.limit_bandwidth(1e6, successor.host)
     await members.begin_change(kv, Replace(old, successor.peer_address))
-    await stage.until(lambda: successor.node)
+    await stage.until(lambda: successor.node and not stage.cluster.map.is_staged)
     return successor
 
 
@@ -299,7 +299,7 @@ def test_a_join_that_shifts_slots_waits_for_the_new_node():
         await kv.put_many({b"k%d" % number: bytes(100_000) for number in range(12)})
         joiner = stage.cluster.add_joiner()
         stage.limit_bandwidth(1e6, joiner.host)
-        await stage.until(lambda: joiner.node)
+        await stage.until(lambda: joiner.node and not stage.cluster.map.is_staged)
         joiner.kill()
         await check_waits(stage, (4,))
         await members.begin_change(kv, Remove((4,)))
@@ -319,7 +319,7 @@ async def begin_two_replacements(stage, kv):
     second.start()
     await asyncio.sleep(1)
     await members.begin_change(kv, cluster.file.as_change())
-    await stage.until(lambda: second.node and second.node.context.cluster_map.move)
+    await stage.until(lambda: second.node and second.node.context.cluster_map.move and not cluster.map.is_staged)
     second.process.loop.pause(500)
     await stage.until(lambda: first.node and first.node.context.cluster_map.move and has_synced(first))
     await asyncio.sleep(1)

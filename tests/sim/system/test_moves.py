@@ -13,6 +13,7 @@ from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.monitoring.survey import assess
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire.members import Remove, Replace, SetReplicas
+from sim.system.changes import JOIN_EPOCHS
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -100,7 +101,7 @@ def test_an_interrupted_replacement_can_be_repeated_at_any_step(mode):
         standby = stage.cluster.add_joiner(standby=True)
         await asyncio.sleep(1)
         change = Replace(3, standby.peer_address)
-        while stage.cluster.map.epoch < 2:
+        while stage.cluster.map.epoch < JOIN_EPOCHS[mode]:
             plan = await members.begin_change(kv, change)
             await asyncio.sleep(0.01)
         await members.finish_change(kv, change, plan)

@@ -12,7 +12,7 @@ from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.server import config
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.wire.members import Remove, Replace
-from sim.system.changes import KEPT, apply, edit_settings, read_kept, settled, write_kept
+from sim.system.changes import JOIN_EPOCHS, KEPT, apply, edit_settings, read_kept, settled, write_kept
 from sim.system.scripted import run
 
 FOUNDERS = dict(enumerate("aaabbbccc", 1))
@@ -94,8 +94,8 @@ def test_a_zone_is_lost_without_a_stall_and_is_replaced_in_one_move(lost, zone):
             stage.server(12).start()
             plan = await waiting
             assert [each.node for each in plan.transfers if each.gains] == [10, 11, 12]
-            assert (await members.finish_change(kv, change, plan)).epoch == 2
-            assert (await apply(kv, change)).epoch == 2
+            assert (await members.finish_change(kv, change, plan)).epoch == JOIN_EPOCHS["paxos"]
+            assert (await apply(kv, change)).epoch == JOIN_EPOCHS["paxos"]
             await settled(kv, *zones)
             with stage.killed(4, 5, 6):
                 assert await read_kept(kv) == KEPT
@@ -175,7 +175,7 @@ def test_any_host_is_replaced(mode, layout, host, state):
                 stage.server(node).start()
             await asyncio.sleep(3)
             found = await stage.remote(lambda kv: apply(kv, change))
-        assert (found.epoch, [each.id for each in found.members]) == (2, [*staying, *new])
+        assert (found.epoch, [each.id for each in found.members]) == (JOIN_EPOCHS[mode], [*staying, *new])
         await stage.until(lambda: not any(stage.server(node).is_running for node in old))
         with stage.killed(*list(staying)[: len(old)]):
             assert await stage.remote(read_kept) == KEPT
@@ -215,7 +215,7 @@ def test_a_leaving_node_suffices_as_the_endpoint_only_if_the_others_can_be_disco
             with pytest.raises(Unavailable, match=r"omits node 1.*--endpoints"):
                 await members.begin_change(kv, change, dry_run=True)
         stage.cluster.first_endpoints = [stage.server(1).client_address]
-        assert (await stage.remote(lambda kv: apply(kv, change))).epoch == 2
+        assert (await stage.remote(lambda kv: apply(kv, change))).epoch == JOIN_EPOCHS["paxos"]
 
     run(script)
 
