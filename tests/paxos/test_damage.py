@@ -179,7 +179,7 @@ def test_a_damaged_lineage_fails_a_write_without_ending_its_coordinator():
     damaged = register.decode(cluster.record(2).register)
     damaged.lineage[2] = (1 << 62, 1)
     cluster.record(2).register = register.encode(damaged)
-    assert cluster.call((2, 3), PUT, b"w").status != OK
+    assert OK not in [cluster.call((2, 3), PUT, b"w").status for _ in range(3)]
     assert cluster.call((1, 3), PUT, b"w").status == OK
 
 
