@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Final, NamedTuple
 
 from paxoskv.client.client import Client
-from paxoskv.client.nodes.hedging import Hedging
+from paxoskv.client.policy import Hedging
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.limits import Retention
 from paxoskv.sim.system.disk import CHANNELS
