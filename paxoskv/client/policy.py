@@ -95,7 +95,7 @@ from collections import deque
 from collections.abc import Sequence, Sized
 from typing import Final, NamedTuple, Protocol
 
-# Classes of request, which have separate latency estimates.
+# Classes of request, which have separate latency estimates. Those up to READ concern one key.
 WRITE: Final = 0
 READ: Final = 1
 SCAN: Final = 2
@@ -461,8 +461,12 @@ class Hedging:
             return False  # Only the backoff wanted this sample. One stall must not count once for each delayed call.
         # A slow node is ignored while another is up, because its stalls would inflate the hedge delay.
         if not node.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in nodes]):
-            round_trips_s = [each.connection.probes.round_trip_s for each in nodes if each.connection is not None]
-            self.record_latency(request_class, seconds, now, max(round_trips_s, default=0.0))
+            farthest_s = 0.0
+            if request_class <= READ:
+                farthest_s = max(
+                    [each.connection.probes.round_trip_s for each in nodes if each.connection], default=0.0
+                )
+            self.record_latency(request_class, seconds, now, farthest_s)
         return request_class <= READ
 
     def record_latency(self, request_class: int, seconds: float, now: float, farthest_s: float = 0.0) -> None:
