@@ -2,20 +2,45 @@
 
 The figures are means over the nodes. Traffic is what a node sends, without TCP/IP headers. Frames are counted as TCP
 segments with data: on loopback, an idle node's frames travel in one each.
+
+With --watchers, it measures three nodes while that many clients each watch a key that does not change.
 """
 
+import contextlib
 import re
+import subprocess
 import time
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
+
+import click
 
 from bench.clusters import Sharded, running
 from bench.measuring import Figures, command, show
 from paxoskv.tools.compare import processes
+from paxoskv.tools.local.launcher import own_python
 
 _SETTLE_S: Final = 15.0
 """Lets the nodes meet, start to vote and store what they have learned of each other."""
+# Runs in the build that is measured, since its client decides what an idle watch asks of the nodes.
+_WATCHERS: Final = """
+import asyncio, resource, sys
+import paxoskv
+
+async def main(endpoints, count):
+    watches = []
+    for number in range(int(count)):
+        kv = await paxoskv.connect(endpoints)
+        watches.append(kv.watch(f"idle/{number}"))
+        await anext(watches[-1])
+    print("watching", flush=True)
+    await asyncio.to_thread(sys.stdin.read)
+
+resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
+asyncio.run(main(*sys.argv[1:]))
+"""
 
 
 def _cpu_ms(pid: int) -> float:
@@ -34,8 +59,25 @@ def _sockets(pids: list[int]) -> Counter[str]:
     return totals
 
 
-def _measure_cluster(nodes: int, settle_s: float, seconds: float) -> dict[str, dict[str, float]]:
-    with running(Sharded(), nodes) as system:
+@contextlib.contextmanager
+def _watching(python: tuple[str, ...], endpoints: str, watchers: int) -> Iterator[None]:
+    arguments, pipe = [*python, "-c", _WATCHERS, endpoints, str(watchers)], subprocess.PIPE
+    with subprocess.Popen(arguments, stdin=pipe, stdout=pipe, env=processes.environment()) as clients:
+        try:
+            if clients.stdout is None or not clients.stdout.readline():
+                raise click.ClickException("the watching clients did not start")
+            yield
+        finally:
+            clients.kill()
+
+
+def _measure_cluster(
+    python: tuple[str, ...], nodes: int, watchers: int, settle_s: float, seconds: float
+) -> dict[str, dict[str, float]]:
+    class Build(Sharded):
+        program = (*python, "-m", "paxoskv")
+
+    with running(Build(), nodes) as system, _watching(python, system.endpoints(system.numbers()), watchers):
         pids = [node.process.pid for node in system.nodes.values()]
         time.sleep(settle_s)
         before, cpu_ms, began = _sockets(pids), {pid: _cpu_ms(pid) for pid in pids}, time.monotonic()
@@ -51,10 +93,16 @@ def _measure_cluster(nodes: int, settle_s: float, seconds: float) -> dict[str, d
     }
 
 
-def measure(quick: bool) -> Figures:
+def measure(quick: bool, watchers: int = 0, against: str | None = None) -> Figures:
     """Measure one cluster of each size."""
     sizes, settle_s, seconds = ((3,), 1.0, 1.0) if quick else ((3, 9, 24), _SETTLE_S, 20.0)
-    return {f"{nodes} nodes": _measure_cluster(nodes, settle_s, seconds) for nodes in sizes}
+    # Without -I, the other interpreter could import this checkout.
+    builds = {"": tuple(own_python())} | ({", other build": (against, "-I")} if against else {})
+    return {
+        f"{nodes} nodes{name}": _measure_cluster(python, nodes, watchers, settle_s, seconds)
+        for nodes in (sizes[:1] if watchers else sizes)
+        for name, python in builds.items()
+    }
 
 
 def present(figures: Figures) -> None:
@@ -63,4 +111,7 @@ def present(figures: Figures) -> None:
 
 
 if __name__ == "__main__":
-    command(__doc__, measure, present)()
+    main = command(__doc__, measure, present)
+    click.option("--watchers", type=click.IntRange(0), default=0, help="Number of idle clients with a watch.")(main)
+    click.option("--against", metavar="PYTHON", help="Also measure the build that is installed for PYTHON.")(main)
+    main()

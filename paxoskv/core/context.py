@@ -101,7 +101,8 @@ class EngineContext(Generic[MessageT]):
 
     def report_lost_changes(self) -> None:
         """Add a hint for everything that is watched."""
-        self.hints = self.interests.all()
+        # The hints for single keys stay, because a standby does not scan its prefix (W10).
+        self.hints = list(dict.fromkeys(self.hints + self.interests.all()))
 
     def peer_up(self, peer: int) -> None:
         """Record that a peer is reachable."""

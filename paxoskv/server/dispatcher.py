@@ -160,7 +160,14 @@ class Dispatcher:
 
     def hello_for(self, client: wire.ClientHello) -> wire.NodeHello:
         """Build the reply to a client's handshake."""
-        available = (wire.CLUSTER_ID, LOCK_QUEUES, wire.PROGRESS, wire.SETTLED_IDS, *self._cluster.features)
+        available = (
+            wire.CLUSTER_ID,
+            LOCK_QUEUES,
+            wire.PROGRESS,
+            wire.SETTLED_IDS,
+            wire.STANDBYS,
+            *self._cluster.features,
+        )
         common = tuple([name for name in available if name in client.capabilities])
         return wire.NodeHello(
             self._context.config.cluster,

@@ -54,8 +54,10 @@ LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
 CLUSTER_ID: Final = "cluster-id"
 PROGRESS: Final = "progress"
 SETTLED_IDS: Final = "settled-ids"
+STANDBYS: Final = "standbys"
+"""The capability of a node that serves the standbys of watches and of lock waiters."""
 STATUS_ONLY: Final = "status-only"
-CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, *features.ALL)
+CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, STANDBYS, *features.ALL)
 """The features that this release's client can use."""
 
 HELLO: Final = 0

@@ -17,8 +17,11 @@ POLL_S: Final = 4.0
 """How long a node holds the request of a waiter that has nothing to do."""
 RELAY_S: Final = 0.15
 """How long a node waits for the queue node before it asks the next replica."""
+DEPARTED_MAX: Final = 16
+"""How many of a lock's latest departures a standby queue remembers."""
 
 _Waiter = Annotated[bytes, Meta(min_length=16, max_length=16)]
+_Departed = Annotated[tuple[_Waiter, ...], Meta(max_length=DEPARTED_MAX)]
 
 
 class Ask(Extensible, frozen=True, tag=20):
@@ -35,6 +38,10 @@ class Ask(Extensible, frozen=True, tag=20):
     waits: bool = False
     """Hold the reply for up to `POLL_S`, until `is_first` changes or there is a roll call."""
     leaves: bool = False
+    is_standby: bool = False
+    """The request is for the standby queue on the node that gets it, and is not relayed."""
+    departed: _Departed = ()
+    """From a standby queue's `Place`. The queue drops these waiters, whose own notices may be delayed."""
 
 
 class Place(Extensible, frozen=True, tag=21):
@@ -46,3 +53,5 @@ class Place(Extensible, frozen=True, tag=21):
     """The time of arrival, in microseconds of cluster time. It orders the waiters, also on another node."""
     is_first: bool
     is_roll_call: bool = False
+    departed: _Departed = ()
+    """For the first waiter of a standby queue: the latest waiters to have left."""

@@ -6,6 +6,11 @@ queue, because its node is of an older release or the queue is full, therefore c
 A waiter keeps its place by repeating an `Ask` request, and the queue drops a waiter that stops asking. While a waiter
 has nothing to do, its requests are long polls: the node holds each for up to `POLL_S`, or until the place changes.
 While the lock may be free, the first waiter asks every `FIRST_ASKS_S`, so that the queue soon notices if it dies.
+
+A long poll does not show that the queue's node has failed, or that a message to or from it was lost. A waiter that is
+not first at once therefore also joins a *standby queue* on the next replica, and every waiter tells that queue when it
+leaves. The standby queue lacks some waiters, so it cannot decide the order. Its first waiter only *challenges* the real
+queue: it passes on who has left, and counts as first if no answer comes in time.
 """
 
 import asyncio
@@ -13,11 +18,14 @@ import contextlib
 from collections.abc import Container
 from typing import Final
 
+from msgspec.structs import replace
+
 from paxoskv.client.background import Background
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.failover import Failover
 from paxoskv.client.store import is_transient
+from paxoskv.client.watches.standby import HEAD_START_S, takes_standby
 from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S, LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
@@ -46,9 +54,20 @@ class Turn:
         self._silence_s = max(_SILENCE_S, router.slow_write_s())
         self._has_place = asyncio.Event()
         self._is_first = asyncio.Event()
-        self._link: Link | None = None
-        """The link that carried the latest `Ask`, which `leave` uses too."""
-        self._task = background.start(self._keep_place())
+        self._is_told_first = False
+        """What the queue has last said. `_is_first` is also set after a challenge that it did not answer."""
+        self._links: dict[Link, None] = {}
+        """The links that have carried an `Ask`. Each may still deliver it, so `leave` uses all."""
+        self._standby_place: Place | None = None
+        self._has_news = asyncio.Event()
+        """Set when either queue has answered."""
+        self._background = background
+        loop = asyncio.get_running_loop()
+        self._arrived_at = loop.time()
+        self._tasks: list[asyncio.Task[None] | asyncio.TimerHandle] = [
+            background.start(self._keep_place()),
+            loop.call_later(HEAD_START_S, self._start_standby),
+        ]
 
     async def wait(self) -> None:
         """Wait until this waiter is first in the queue, or has found that there is no queue."""
@@ -71,12 +90,16 @@ class Turn:
         A lost message is harmless, because the queue drops a waiter that stops asking. A holder that has already left
         calls this again when it releases the lock, which makes the queue check that its first waiter is alive.
         """
-        self._task.cancel()
-        link = self._link
-        if link is not None and not link.usable:
-            link = self._pick([link]) or link
-        if link is not None and _has_queues(link):
+        while self._tasks:
+            self._tasks.pop().cancel()
+        if not (links := list(self._links)):
+            return
+        if not any([link.usable for link in links]) and (other := self._pick(links)) is not None:
+            links.append(other)
+        for link in filter(_has_queues, links):
             link.notify(QUEUE_CALL, self._request(leaves=True))
+        if (standby := self._pick_standby()) is not None:
+            standby.notify(QUEUE_CALL, replace(self._request(leaves=True), is_standby=True))
 
     async def _keep_place(self) -> None:
         """Repeat the `Ask` request until `leave`, and keep `_is_first` in step with the replies."""
@@ -84,7 +107,9 @@ class Turn:
             place = await self._ask_any()
             self._ticket = self._ticket if place is None else place.ticket
             self._has_place.set()
-            if place is not None and not place.is_first:
+            self._has_news.set()
+            self._is_told_first = place is None or place.is_first
+            if not self._is_told_first:
                 self.was_behind = True
                 self._is_first.clear()
                 continue
@@ -113,7 +138,7 @@ class Turn:
     async def _ask(self, link: Link) -> Place:
         """Ask one node for this waiter's place. Raises NotReached if the node does not answer in time."""
         link.check(self._name, None, None)
-        self._link, self._router.has_sent = link, True
+        self._links[link], self._router.has_sent = None, True
         connection, loop = link.connection, asyncio.get_running_loop()
         assert connection is not None
         sent_at, request = loop.time(), self._request(leaves=False)
@@ -140,9 +165,61 @@ class Turn:
 
     def _request(self, leaves: bool) -> Ask:
         self._serial += 1
-        is_first = self._is_first.is_set()
+        is_first = self._is_told_first
         waits = self.is_blocked if is_first else self.was_behind
         return Ask(self._name, self._id, self._serial, self._ticket, is_first, waits, leaves)
+
+    # The standby queue.
+
+    def _start_standby(self) -> None:
+        if len(self._router.links) > 1:
+            self._tasks += map(self._background.start, [self._keep_standby_place(), self._keep_challenging()])
+
+    def _pick_standby(self) -> Link | None:
+        """Pass over the key's home even while it is down, so that clients agree although they judge it differently."""
+        link = self._pick(self._router.route(self._name).from_home(self._name)[:1])
+        return link if link is not None and takes_standby(link) and _has_queues(link) else None
+
+    async def _keep_standby_place(self) -> None:
+        while not self._router.closed:
+            last, link = self._standby_place, self._pick_standby()
+            if link is None or link.connection is None:
+                await self._router.wait_for_node(POLL_S)
+                continue
+            self._serial += 1
+            ticket = self._ticket or 1000 * link.connection.time_ms(self._arrived_at)
+            is_first = last is not None and last.is_first
+            ask = Ask(self._name, self._id, self._serial, ticket, is_first, waits=True, is_standby=True)
+            try:
+                link.check(self._name, None, None)
+                self._standby_place = await link.stand_by(QUEUE_CALL, ask, Place)
+                self._has_news.set()
+            except PaxosKVError:
+                self._standby_place = None
+                await asyncio.sleep(FIRST_ASKS_S)
+
+    async def _keep_challenging(self) -> None:
+        while True:
+            await self._has_news.wait()
+            await asyncio.sleep(HEAD_START_S)
+            self._has_news.clear()
+            place = self._standby_place
+            if place is not None and place.is_first and not self._is_first.is_set() and await self._challenge(place):
+                self._has_place.set()
+                self._is_first.set()
+
+    async def _challenge(self, place: Place) -> bool:
+        """Tell the queue who has left. Returns whether this waiter should go ahead without waiting for its poll."""
+        if (link := self._pick(())) is None or not _has_queues(link):
+            return False
+        self._links[link] = None
+        # With the serial 0, the request counts as a late one, and leaves the waiter's poll as it is.
+        ask = Ask(self._name, self._id, 0, self._ticket, departed=place.departed)
+        try:
+            async with asyncio.timeout(max(_SILENCE_S, self._router.slow_write_s())):
+                return (await link.call(QUEUE_CALL, ask, Place, fails_over=True)).is_first
+        except (TimeoutError, PaxosKVError):
+            return True
 
 
 def _has_queues(link: Link) -> bool:

@@ -3,13 +3,17 @@
 import hashlib
 import math
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import chain, islice
+from typing import Final
 
 from paxoskv.client.store import Event
 from paxoskv.core.scan import Item
 from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.core.watch.view import View
+
+# Bounds the memory of a watch whose application takes no events. The watch's own polls find the other keys.
+_MISSED_MAX: Final = 1024
 
 
 class Backlog:
@@ -20,6 +24,8 @@ class Backlog:
         self._items: OrderedDict[bytes, Item] = OrderedDict()
         self._postponed: OrderedDict[bytes, int] = OrderedDict()
         """Changed keys that become events once they are read again, with the size that their values had."""
+        self._missed: dict[bytes, tuple[bytes, int, int]] = {}
+        """The standby's reports of versions that have not been read, by key (W10)."""
         self._fresh_until: dict[bytes, float] = {}
         self._created: set[bytes] = set()
         """The keys in the backlog that the application takes to be absent."""
@@ -60,6 +66,29 @@ class Backlog:
                 break
         return keys
 
+    def lacking(self, reports: Iterable[tuple[bytes, int, int]]) -> list[tuple[bytes, int, int]]:
+        """Return those of a standby's reports that may be newer than what has been read."""
+        versions = self._view.versions
+        return [each for each in reports if (each[1] > versions.get(each[0], 0) if each[1] else each[0] in versions)]
+
+    def add_missed(self, reports: list[tuple[bytes, int, int]]) -> None:
+        """Remember a standby's reports for `take_missed`."""
+        self._missed.update({each[0]: each for each in reports[: _MISSED_MAX - len(self._missed)]})
+
+    @property
+    def has_missed(self) -> bool:
+        """Whether `take_missed` may return a key."""
+        return bool(self._missed)
+
+    def take_missed(self, count: int, size: int) -> list[bytes]:
+        """Remove and return the keys that are still missed, up to `count` and about `size` bytes of values."""
+        keys: list[bytes] = []
+        while self._missed and len(keys) < count and size >= 0:
+            for key, _, value_size in self.lacking([self._missed.pop(next(iter(self._missed)))]):
+                keys.append(key)
+                size -= value_size
+        return keys
+
     def oldest_keys(self, count: int) -> list[bytes]:
         """Return the keys of the next events."""
         return list(islice(self._items, count))
@@ -94,14 +123,24 @@ class Backlog:
             self._view.give_up(key)
         self.add(WatchBatch(items), fresh_until)
 
-    def add(self, batch: WatchBatch, fresh_until: float) -> None:
-        """Add the changes in a batch."""
+    def add(self, batch: WatchBatch, fresh_until: float, overtaken: Collection[bytes] = ()) -> None:
+        """Add the changes in a batch. The `overtaken` keys have been read while it was on its way (W11)."""
         items, versions = self._items, self._view.versions
-        self._created.update(
-            [key for key, value, _, _ in batch.items if value is not None and key not in versions and key not in items]
-        )
-        for item in self._view.apply(batch):
+
+        def admits(item: Item) -> bool:
+            if item.key not in overtaken:
+                return True
+            if item.version and item.key in versions:
+                return item.version > versions[item.key]
+            # An absent key has no version, so only another read shows which of the two states is the later one.
+            self._postponed[item.key] = len(item.value or b"")
+            return False
+
+        unknown = {key for key, _, _, _ in batch.items if key not in versions and key not in items}
+        for item in self._view.apply(batch, admits if overtaken else None):
             key = item.key
+            if key in unknown:
+                self._created.add(key)
             if (item.value is None and key in self._created) or (self._delivered and self._is_renewal(item)):
                 self._remove(key)
             else:
@@ -109,6 +148,11 @@ class Backlog:
                 # exist again by now, so its event is never fresh.
                 is_inferred = batch.ends_scan and item.value is None
                 items[key], self._fresh_until[key] = item, -math.inf if is_inferred else fresh_until
+        if batch.begins_scan and not batch.ends_scan:
+            # These keys may have been created after this page was read. The scan's end would take them to be deleted.
+            for key in sorted(versions.keys() & overtaken):
+                self._postponed.setdefault(key, 0)
+                self._view.postpone(key)
         if self._first_state is None and self._view.is_complete and not self._postponed:
             self._first_state = set(items)
 

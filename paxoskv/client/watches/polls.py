@@ -26,6 +26,7 @@ class Polls:
     def __init__(self, router: Router, key: bytes, is_prefix: bool) -> None:
         self.link: Link | None = None
         """The node that has the watch, if any."""
+        self.key, self.is_prefix = key, is_prefix
         self.is_scanning = False
         self._router = router
         self._failover = Failover(router)

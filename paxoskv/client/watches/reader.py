@@ -5,6 +5,10 @@ backlog is empty, the task polls. Otherwise it only reads the keys of the next e
 recent values and costs one batch of memory. The task makes one request at a time, which keeps each key's events in
 order.
 
+There is one exception. When the standby reports keys that the poll in flight has missed, the task sets that poll aside,
+reads those keys, and later goes back to the poll (W10). Cancelling it would cost a scan, although its node may only be
+slow. Its batch may be older or newer than those reads, so the backlog is told which keys they have overtaken (W11).
+
 `ReaderPhase` says which request is in flight, and `TRANSITIONS` lists the changes between phases. `_step` chooses the
 request. The phase decides two things:
 
@@ -21,7 +25,8 @@ the last poll has said about unread shards.
 
 Invariants:
 
-- Every request starts and ends in IDLE, so there is at most one. Otherwise an older value could replace a newer one.
+- Every request starts and ends in IDLE, so the task waits for at most one, and applies its result before the next.
+  Otherwise an older value could replace a newer one.
 - Only the task and its done callback change the phase. `stop` may run in any thread or finalizer, where a change of
   phase could be overwritten by the task's next one. It therefore only sets `_is_stop_requested` and cancels the task.
 - In a forked child the task does not run, and the phase stays as it was. `is_running` checks the process id.
@@ -34,13 +39,14 @@ import math
 import os
 from enum import Enum, auto
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.store import Event, Owner, is_transient
 from paxoskv.client.watches.backlog import Backlog
 from paxoskv.client.watches.polls import Polls
 from paxoskv.client.watches.rereads import Rereads
+from paxoskv.client.watches.standby import HEAD_START_S, Standby
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
 from paxoskv.core.scan import ALL_SLOTS, Item
 from paxoskv.core.watch.messages import WatchBatch
@@ -61,6 +67,9 @@ _REREAD_BYTES: Final = 256 * 1024
 # How long a scan waits for the application in all, before it runs ahead. If keys are added faster than the application
 # takes events, a scan at its pace would never end, and changes to earlier keys would never arrive (W8).
 _PACED_S: Final = 3.0
+# Missed keys are not read for this long after a part of a large reply has arrived. It may have their values, and second
+# copies would slow down a thin link further.
+_TRANSFER_GAP_S: Final = 0.1
 
 
 class ReaderPhase(Enum):
@@ -73,7 +82,7 @@ class ReaderPhase(Enum):
     POLLING_AHEAD = auto()
     """A poll for the next page of an overdue scan, although events wait. Only the names of new keys are kept (W8)."""
     READING = auto()
-    """Reads of single keys: those of the next events, or postponed ones."""
+    """Reads of single keys: those of the next events, postponed ones or missed ones."""
     ENDED = auto()
     """The task is done."""
 
@@ -81,8 +90,8 @@ class ReaderPhase(Enum):
 TRANSITIONS: Final = {
     (ReaderPhase.IDLE, ReaderPhase.POLLING),  # Nothing is left to deliver, or a wait needs the whole first state.
     (ReaderPhase.IDLE, ReaderPhase.POLLING_AHEAD),  # A scan has waited `_PACED_S` for the application.
-    (ReaderPhase.IDLE, ReaderPhase.READING),  # Events or postponed keys are left.
-    (ReaderPhase.POLLING, ReaderPhase.IDLE),  # These three: the request is answered, fails or is cancelled.
+    (ReaderPhase.IDLE, ReaderPhase.READING),  # Events, postponed keys or missed keys are left.
+    (ReaderPhase.POLLING, ReaderPhase.IDLE),  # These three: the request is answered, fails or is set aside.
     (ReaderPhase.POLLING_AHEAD, ReaderPhase.IDLE),
     (ReaderPhase.READING, ReaderPhase.IDLE),
     (ReaderPhase.IDLE, ReaderPhase.ENDED),  # `stop`, the client's close, or a lasting error has ended the task.
@@ -100,6 +109,15 @@ class Coverage(Enum):
     """At `_batch_at`, nothing was left to read."""
 
 
+class _PollInFlight(NamedTuple):
+    """A poll whose batch has not been applied."""
+
+    task: asyncio.Task[WatchBatch | PaxosKVError]
+    sent_at: float
+    overtaken: set[bytes]
+    """The keys that have been read since it was sent."""
+
+
 class WatchReader:
     """Starts at once. It holds no reference to its `Watch`, so that a dropped watch is finalized."""
 
@@ -113,6 +131,10 @@ class WatchReader:
         self._rereads = Rereads(owner)
         self._loop, self._process, self._machine = owner._start(), os.getpid(), current_machine()
         self._is_stop_requested = False
+        self._background = owner._background
+        self._in_flight: _PollInFlight | None = None
+        self._news: asyncio.Future[None] | None = None
+        """Resolved when the poll ends, or the standby reports missed keys."""
 
         # What the answers have shown.
         self._needs_scan = False
@@ -136,6 +158,7 @@ class WatchReader:
         self._alarm: asyncio.Future[None] | None = None
         self.task = owner._background.start(self._run())
         self.task.add_done_callback(self._on_done)
+        self._standby = Standby(owner, self._polls, self.backlog, on_missed=self._announce)
 
     # Any thread may use these.
 
@@ -167,7 +190,8 @@ class WatchReader:
     def _still_holds(self, answered_at: float) -> bool:
         """Whether an answer is recent, or its node would have reported a change since (W7)."""
         link = self._polls.link
-        is_polling = self.phase in (ReaderPhase.POLLING, ReaderPhase.POLLING_AHEAD)
+        poll, is_awaited = self._in_flight, self.phase in (ReaderPhase.POLLING, ReaderPhase.POLLING_AHEAD)
+        is_polling = is_awaited or (poll is not None and not poll.task.done())
         is_followed = is_polling and link is not None and link.health.has_contact
         return is_followed or self._machine.monotonic() < answered_at + _RECENT_S
 
@@ -261,7 +285,13 @@ class WatchReader:
         self.error = None if self._is_stop_requested else error
         self.phase = ReaderPhase.IDLE  # A KeyboardInterrupt can end the task before its request has restored this.
         self._enter(ReaderPhase.ENDED)
-        self._polls.close()
+        self._standby.close()
+        if self._in_flight is not None:
+            self._in_flight.task.cancel()
+            # A poll may open the watch on its node until its task has ended.
+            self._in_flight.task.add_done_callback(lambda _: self._polls.close())
+        else:
+            self._polls.close()
         self._rereads.close()
         self._wake_waiters()
 
@@ -297,6 +327,8 @@ class WatchReader:
             return await self._reread()
         elif backlog.has_postponed:
             await self._read_postponed()
+        elif self._missed_due_in_s() <= 0:
+            await self._read_missed()
         else:
             await self._poll(is_ahead=False)
         return True
@@ -310,7 +342,22 @@ class WatchReader:
         finally:
             timer.cancel()
 
-    async def _poll(self, is_ahead: bool) -> None:
+    def _announce(self) -> None:
+        _resolve(self._news)
+
+    def _missed_due_in_s(self) -> float:
+        """Return how long the polls have left to deliver the missed keys, before the reader reads them itself."""
+        poll, link = self._in_flight, self._polls.link
+        if not self.backlog.has_missed or poll is None or poll.task.done():
+            return math.inf  # Polls come first, or a steady flow of missed keys would starve them.
+        if self._polls.is_scanning and self.backlog.has_first_state:
+            return 0.0  # However fast its pages come, the scan may be far from these keys.
+        due_in_s = poll.sent_at + HEAD_START_S - self._machine.monotonic()
+        if link is not None and link.connection is not None:
+            due_in_s = max(due_in_s, link.connection.transferred_at + _TRANSFER_GAP_S - self._loop.time())
+        return due_in_s
+
+    def _send_poll(self) -> _PollInFlight:
         if self._needs_scan and not self._polls.is_scanning:
             self._needs_scan = False
             self._polls.close()
@@ -320,33 +367,57 @@ class WatchReader:
         waits = sent_at < self._batch_at + _RECENT_S or not self._polls.can_confirm
         if not waits:
             self._fall_behind()
+        return _PollInFlight(self._background.start(self._next_batch(waits)), sent_at, set())
+
+    async def _next_batch(self, waits: bool) -> WatchBatch | PaxosKVError:
+        try:
+            return await self._polls.next_batch(waits)
+        except PaxosKVError as error:
+            return error  # Raised here, it would be logged if the watch ends while the poll is set aside.
+        finally:
+            self._announce()
+
+    async def _wait_for_poll(self, poll: _PollInFlight, is_ahead: bool) -> None:
+        """Wait until the poll has ended, or missed keys are due. With `is_ahead`, there is no room for those."""
+        while not poll.task.done() and (seconds := math.inf if is_ahead else self._missed_due_in_s()) > 0:
+            news = self._news = self._loop.create_future()
+            await (news if seconds == math.inf else asyncio.wait([news], timeout=seconds))
+
+    async def _poll(self, is_ahead: bool) -> None:
+        poll = self._in_flight = self._in_flight or self._send_poll()
+        sent_at, has_waited = poll.sent_at, poll.task.done()
         if not is_ahead:
             self._taken = 0
         self._enter(ReaderPhase.POLLING_AHEAD if is_ahead else ReaderPhase.POLLING)
         try:
-            batch = await self._polls.next_batch(waits)
-        except PaxosKVError as error:
-            if not is_transient(error):
-                raise
+            await self._wait_for_poll(poll, is_ahead)
+        finally:
+            self._enter(ReaderPhase.IDLE)
+        if not poll.task.done():
+            return
+        self._in_flight, batch = None, poll.task.result()
+        if isinstance(batch, PaxosKVError):
+            if not is_transient(batch):
+                raise batch
             # A watch that lacks a shard tries other nodes (W6). One failure there does not disconnect it, because the
             # node that it has left can still serve the other shards.
             self._is_served &= self._coverage is Coverage.PARTIAL
-            self._coverage, self.error = Coverage.BEHIND, error
+            self._coverage, self.error = Coverage.BEHIND, batch
             return
-        finally:
-            self._enter(ReaderPhase.IDLE)
         link, now = self._polls.link, self._machine.monotonic()
         self._paced_until = now + _PACED_S if batch.begins_scan else self._paced_until + now - sent_at
-        if is_ahead and not batch.begins_scan:
+        if is_ahead and not (batch.begins_scan or poll.overtaken):
             self.backlog.add_names(batch)
         else:
-            self.backlog.add(batch, now + _FRESH_S if self._is_asked else -math.inf)
+            self.backlog.add(batch, now + _FRESH_S if self._is_asked and not has_waited else -math.inf, poll.overtaken)
         # Without contact, the reply may have waited in a socket during a pause or an outage. Dating it now would make
-        # an old state count as current, so it gets the time of its request.
-        self._served_at = self._batch_at = now if link is not None and link.health.has_contact else sent_at
+        # an old state count as current, so it gets the time of its request. So does a batch that has waited here.
+        is_recent = not has_waited and link is not None and link.health.has_contact
+        self._served_at = self._batch_at = now if is_recent else sent_at
         self._is_served = int.from_bytes(batch.unread, "little") != ALL_SLOTS
         if batch.is_current and not self._needs_scan:  # A node never calls a batch with unread slots current.
             self._coverage = Coverage.CAUGHT_UP
+            self._standby.step_aside()
         else:
             self._coverage = Coverage.PARTIAL if self._is_served and batch.unread else Coverage.BEHIND
         self.error = Unavailable("a shard has no quorum, so its keys are not watched") if batch.unread else None
@@ -374,7 +445,16 @@ class WatchReader:
             self._fall_behind()
         self._record_reads(bool(items), sent_at)
 
+    async def _read_missed(self) -> None:
+        """Read missed keys. A failure changes nothing, since the polls still owe these changes."""
+        sent_at = self._machine.monotonic()
+        if items := await self._read(self.backlog.take_missed(_REREADS_MAX, _REREAD_BYTES)):
+            self.backlog.add(WatchBatch(items), self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
+            self._is_served, self._served_at = True, sent_at
+
     async def _read(self, keys: list[bytes]) -> list[Item]:
+        if self._in_flight is not None:
+            self._in_flight.overtaken.update(keys)
         self._enter(ReaderPhase.READING)
         try:
             return await self._rereads.read(keys)

@@ -65,6 +65,7 @@ class Watch:
         "interest",
         "is_current",
         "is_reading",
+        "is_standby",
         "needs_scan",
         "partial_since",
         "probe_s",
@@ -78,10 +79,12 @@ class Watch:
         "window",
     )
 
-    def __init__(self, interest: Interest, cursor: bytes | None, unread: int) -> None:
+    def __init__(self, interest: Interest, cursor: bytes | None, unread: int, is_standby: bool) -> None:
         self.interest = interest
-        self.needs_scan = interest[1]
-        self.dirty: dict[bytes, None] = {} if self.needs_scan else {interest[0]: None}
+        self.is_standby = is_standby
+        """A standby loses changes where another watch would scan (W10)."""
+        self.needs_scan = interest[1] and not is_standby
+        self.dirty: dict[bytes, None] = {} if interest[1] else {interest[0]: None}
         self.cursor = cursor
         """Where the scan in progress continues."""
         self.unread = unread
@@ -118,7 +121,7 @@ class Hub:
         self._partial: dict[Watch, float] = {}
         """The watches with unread slots, and when to probe those. That is never while a probe runs."""
 
-    def open(self, interest: Interest, cursor: bytes | None = None, unread: int = 0) -> Watch:
+    def open(self, interest: Interest, cursor: bytes | None = None, unread: int = 0, is_standby: bool = False) -> Watch:
         """Start a watch. Its first batches are the current state.
 
         With `cursor`, they first finish the watcher's earlier scan, which has left out the `unread` slots (W5).
@@ -127,7 +130,7 @@ class Hub:
             self._watches[interest] = {}
             self._interests.update(interest, True)
             self._host.follow(interest, True)
-        watch = Watch(interest, cursor, unread)
+        watch = Watch(interest, cursor, unread, is_standby)
         self._watches[interest][watch] = None
         return watch
 
@@ -161,7 +164,8 @@ class Hub:
                         continue  # Its read would hold up the others. The next scan covers it.
                     touched[watch] = None
                     if is_prefix or (interest[1] and len(watch.dirty) >= self._dirty_keys_max):
-                        watch.needs_scan, watch.dirty = True, {}
+                        if not watch.is_standby:
+                            watch.needs_scan, watch.dirty = True, {}
                     elif not watch.needs_scan:
                         watch.dirty[key] = None
         for watch in touched:
@@ -302,7 +306,7 @@ class Hub:
         room = _BATCH_BYTES
         for key, result in results.items():
             if result.status != OK or isinstance(result.value, int):
-                if not watch.interest[1]:
+                if watch.is_standby or not watch.interest[1]:
                     return result
                 watch.needs_scan, began_at = True, -_NEVER  # The scan finds out which shards still answer.
             elif room < 0:

@@ -25,6 +25,8 @@ CONFIRM: Final = 2
 """Answer even if nothing has changed."""
 CLOSE: Final = 3
 """Forget the watch."""
+STAND_BY: Final = 4
+"""Like `WAIT`, but never scan, and answer with `Versions`."""
 
 
 class Poll(NamedTuple):
@@ -36,6 +38,15 @@ class Poll(NamedTuple):
     action: int = PLAIN
     cursor: bytes = b""
     """From the last batch. A node that does not know the id first finishes that scan."""
+
+
+class Versions(NamedTuple):
+    """The reply to a standby's poll: keys that may have changed."""
+
+    keys: Sequence[tuple[bytes, int, int]]
+    """Each key, its version and the size of its value."""
+    has_more: bool = False
+    """Further keys wait to be read."""
 
 
 class WatchBatch(NamedTuple):

@@ -1,5 +1,7 @@
 """A watcher's side of a watch: what it has read, and which changes a batch adds to that."""
 
+from collections.abc import Callable
+
 from paxoskv.core.scan import Item
 from paxoskv.core.slots import is_in_slots, key_slot
 from paxoskv.core.watch.messages import WatchBatch
@@ -33,8 +35,8 @@ class View:
         self._unread |= 1 << key_slot(key)
         self._never_read |= 1 << key_slot(key)
 
-    def apply(self, batch: WatchBatch) -> list[Item]:
-        """Return the changes in a batch."""
+    def apply(self, batch: WatchBatch, admits: Callable[[Item], bool] | None = None) -> list[Item]:
+        """Return the changes in a batch. Those that `admits` refuses are left out, and are not recorded."""
         items = [Item(*fields) for fields in batch.items]
         if batch.begins_scan:
             self._unlisted, self._unread = set(self.versions), 0
@@ -48,6 +50,8 @@ class View:
         elif items and not self._is_prefix:
             self._never_read = 0
         changes = [item for item in items if item.version != self.versions.get(item.key, 0)]
+        if admits is not None:
+            changes = list(filter(admits, changes))
         for item in changes:
             if item.version:
                 self.versions[item.key] = item.version

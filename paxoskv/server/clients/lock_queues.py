@@ -5,18 +5,21 @@ duplicated or wrong at no cost but order and time. It is therefore kept in memor
 """
 
 import bisect
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
-from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, Ask, Place
+from paxoskv.wire.lock_queue import DEPARTED_MAX, FIRST_ASKS_S, POLL_S, Ask, Place
 
 WAITERS_MAX: Final = 100_000
 GRACE_S: Final = 0.5
 """A waiter is dropped when its next request is this late. It regains its place by asking again."""
 _CHECK_S: Final = 1.0
 """How often a first waiter with a held request must show that it is alive, if others wait behind it."""
+_DEPARTED_LOCKS_MAX: Final = 1024
+"""Departures matter for a fraction of a second, so only those of the latest locks are kept."""
 
 _ORDER: Final = attrgetter("ticket", "id")
 
@@ -46,6 +49,9 @@ class LockQueues:
 
     def on_ask(self, via: int, ask: Ask, now: float, wall_ms: int) -> None:
         """Add, refresh or remove a waiter, and answer it unless it leaves."""
+        for departed in ask.departed:
+            if (gone := self._waiters.get((ask.name, departed))) is not None:
+                self._remove(ask.name, [gone], now)
         waiter = self._waiters.get((ask.name, ask.waiter))
         if waiter is not None and ask.serial < waiter.serial:
             self._send(via, Place(ask.waiter, ask.serial, waiter.ticket, is_first=False))
@@ -102,3 +108,25 @@ class LockQueues:
         if is_roll_call or (is_first and not is_blocked):
             waiter.expires_at = min(waiter.expires_at, now + FIRST_ASKS_S * is_first + GRACE_S)
         self._send(waiter.via, Place(waiter.id, waiter.serial, waiter.ticket, is_first, is_roll_call))
+
+
+class StandbyQueues(LockQueues):
+    """Copies of queues that other nodes keep. Their first waiters check that those nodes have not fallen behind."""
+
+    def __init__(self, send: Callable[[int, Place], None]) -> None:
+        super().__init__(send)
+        self.departed: OrderedDict[bytes, tuple[bytes, ...]] = OrderedDict()
+        """By lock: the latest waiters to have left. This outlasts the queue, which waiters join only after a delay."""
+
+    def on_ask(self, via: int, ask: Ask, now: float, wall_ms: int) -> None:
+        """Also follow a change of ticket: a waiter estimates its ticket until the real queue has answered."""
+        waiter = self._waiters.get((ask.name, ask.waiter))
+        if waiter is not None and not ask.leaves and waiter.ticket != ask.ticket:
+            self._remove(ask.name, [waiter], now)
+        super().on_ask(via, ask, now, wall_ms)
+
+    def record_departure(self, name: bytes, waiter: bytes) -> None:
+        """Remember a waiter that has left for good. One whose request was only cut off may still wait."""
+        self.departed[name] = (*self.departed.pop(name, ()), waiter)[-DEPARTED_MAX:]
+        if len(self.departed) > _DEPARTED_LOCKS_MAX:
+            self.departed.popitem(last=False)

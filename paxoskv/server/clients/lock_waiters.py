@@ -16,7 +16,7 @@ from paxoskv.core import errors
 from paxoskv.core.cluster.placement import Placement, home_index
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access, CallTable
-from paxoskv.server.clients.lock_queues import LockQueues
+from paxoskv.server.clients.lock_queues import LockQueues, StandbyQueues
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.peers import Peers
 from paxoskv.wire import framing
@@ -34,6 +34,7 @@ class LockWaiters:
         self._context = context
         self._peers = peers
         self._queues = LockQueues(self._send)
+        self._standbys = StandbyQueues(self._send)
         self._placement = Placement(context.cluster_map)
         self._listeners: dict[tuple[bytes, int], Callable[[Place], None]] = {}
         """The requests in progress, by waiter and serial."""
@@ -51,11 +52,18 @@ class LockWaiters:
     async def _ask(self, caller: Session, ask: Ask) -> Place:
         self._check(caller, ask)
         if ask.leaves:
-            self._send(self._queue_node_of(ask.name), ask)
+            if ask.is_standby:
+                self._standbys.record_departure(ask.name, ask.waiter)
+            self._send(self._node_for(ask), ask)
             return Place(ask.waiter, ask.serial, ask.ticket, is_first=False)
-        while (place := await self._poll(self._queue_node_of(ask.name), ask)) is None:
+        while (place := await self._poll(self._node_for(ask), ask)) is None:
             pass
+        if ask.is_standby and place.is_first:
+            return replace(place, departed=self._standbys.departed.get(ask.name, ()))
         return place
+
+    def _node_for(self, ask: Ask) -> int:
+        return self._context.id if ask.is_standby else self._queue_node_of(ask.name)
 
     def _check(self, caller: Session, ask: Ask) -> None:
         if len(ask.name) > (limit := self._context.config.limits.key_bytes_max):
@@ -124,13 +132,15 @@ class LockWaiters:
             if (listener := self._listeners.get((message.waiter, message.serial))) is not None:
                 listener(message)
         elif not context.stopped:
-            self._queues.on_ask(node, message, context.now(), context.wall_ms())
-            if self._queues and not self._is_ticking:
+            queues = self._standbys if message.is_standby else self._queues
+            queues.on_ask(node, message, context.now(), context.wall_ms())
+            if queues and not self._is_ticking:
                 self._is_ticking = True
                 context.spawn(self._tick())
 
     async def _tick(self) -> None:
-        while self._queues:
+        while self._queues or self._standbys:
             await asyncio.sleep(_TICK_S)
             self._queues.tick(self._context.now())
+            self._standbys.tick(self._context.now())
         self._is_ticking = False

@@ -5,21 +5,25 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from paxoskv.core import errors
+from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation, size_of_items
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
-from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WAIT, WATCH_CALL, Poll, WatchBatch
+from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, STAND_BY, WAIT, WATCH_CALL, Poll, Versions, WatchBatch
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
+from paxoskv.server.clients.quorum_check import QuorumCheck
 from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
 
 WATCHES_MAX: Final = 100_000
+"""The limit on watches, and the separate one on standbys, which must not displace a watch."""
 # A watch is forgotten this long after its last batch. A slower watcher then finishes its scan, and scans again.
 _IDLE_S: Final = 30.0
 _BOOKMARKS_MAX: Final = 4096
@@ -43,36 +47,47 @@ class Watches:
         """Watches between two polls, oldest first, with the time of their last batch."""
         self._bookmarks: dict[_Name, tuple[bytes, int]] = {}
         """The cursors and unread slots of forgotten watches, oldest first. A plain poll does not bring its own."""
-        self._polling = 0
+        self._polling: dict[Watch, None] = {}
+        self._lone_polls: dict[Watch, None] = {}
+        """Those of `_polling` that HTTP requests wait for. Only this node can tell them that it is cut off (W12)."""
+        self._standbys = 0
+        """How many of the idle and polling watches are standbys."""
+        self._quorum_check = QuorumCheck(self, context.config.mode, on_lost=lambda: _send_away(self._lone_polls))
+        self._reached: tuple[int, ...] = ()
+        """The peers that were up at the last tick."""
         self._is_ticking = False
         driver.on_hints = self._hub.on_hints
         dispatcher.calls.register(WATCH_CALL, Poll, self._poll, Access.USER)
 
     @property
     def count(self) -> int:
-        """The number of open watches."""
-        return self._polling + len(self._idle)
+        """The number of open watches, without standbys."""
+        return len(self._polling) + len(self._idle) - self._standbys
 
     async def wait_for_change(self, caller: Session, key: bytes, version: int) -> None:
         """Return once a read has found the key with another version. Raises PaxosKVError."""
         poll = Poll(self._context.machine.rng.randbytes(16), key, False, WAIT)
         try:
-            while all([item[2] == version for item in cast(WatchBatch, await self._poll(caller, poll)).items]):
-                pass
+            while True:
+                batch = cast(WatchBatch, await self._poll(caller, poll, is_lone=True))
+                if any([item[2] != version for item in batch.items]):
+                    return
         finally:
             await self._poll(caller, poll._replace(action=CLOSE))
 
-    async def _poll(self, caller: Session, poll: Poll) -> object:
+    async def _poll(self, caller: Session, poll: Poll, is_lone: bool = False) -> object:
         name = poll.watch_id, poll.key, poll.is_prefix
         if poll.action == CLOSE:
             self._bookmarks.pop(name, None)
             if name in self._idle:
-                self._hub.close(self._idle.pop(name)[0])
+                self._close(self._idle.pop(name)[0])
             return None
         self._check(caller, poll)
-        watch = self._idle.pop(name)[0] if name in self._idle else self._open(name, poll.cursor)
+        watch = self._idle.pop(name)[0] if name in self._idle else self._open(name, poll.cursor, poll.action)
         future: asyncio.Future[WatchBatch | Result] = self._context.loop.create_future()
-        self._polling += 1
+        self._polling[watch] = None
+        if is_lone:
+            self._lone_polls[watch] = None
         try:
             self._hub.poll(
                 watch, lambda outcome: None if future.done() else future.set_result(outcome), poll.action != CONFIRM
@@ -88,13 +103,18 @@ class Watches:
             if name in self._idle:
                 raise errors.BadRequest("a watch allows only one poll at a time")
             # A refusal must close the watch, or its next batch would skip these changes.
-            self._dispatcher.admit_reply(size_of_items(outcome.items))
+            keys = [(key, None, 0, 0) for key, *_ in outcome.items] if watch.is_standby else outcome.items
+            self._dispatcher.admit_reply(size_of_items(keys))
         except BaseException:
-            self._hub.close(watch)
+            self._close(watch)
             raise
         finally:
-            self._polling -= 1
+            del self._polling[watch]
+            self._lone_polls.pop(watch, None)
         self._idle[name] = watch, self.now()
+        if watch.is_standby:
+            versions = [(key, version, len(value or b"")) for key, value, version, _ in outcome.items]
+            return Versions(versions, has_more=not outcome.is_current)
         if poll.action == PLAIN:
             # Such a client would take the keys of the unread slots to be deleted (W6).
             return outcome.items, outcome.begins_scan, outcome.ends_scan and not outcome.unread
@@ -121,33 +141,54 @@ class Watches:
         if is_system_key(poll.key) or not caller.may_read(poll.key):
             raise errors.PermissionDenied("a watch needs the read right for its key, or for its whole prefix")
 
-    def _open(self, name: _Name, cursor: bytes) -> Watch:
-        if self._polling >= WATCHES_MAX:
-            raise errors.Overloaded(f"the node serves its limit of {WATCHES_MAX} watches")
-        if self.count >= WATCHES_MAX:
+    def _open(self, name: _Name, cursor: bytes, action: int) -> Watch:
+        is_standby = action == STAND_BY
+        while not is_standby and self.count >= WATCHES_MAX and self._idle:
             self._forget_oldest()
+        if (self._standbys if is_standby else self.count) >= WATCHES_MAX:
+            raise errors.Overloaded(f"the node serves its limit of {WATCHES_MAX} watches")
         if not self._is_ticking:
             self._is_ticking = True
             self._context.spawn(self._tick())
+        if is_standby:
+            self._standbys += 1
+            return self._hub.open((name[1], name[2]), is_standby=True)
         bookmark, unread = self._bookmarks.pop(name, (b"", 0))
         return self._hub.open((name[1], name[2]), cursor or bookmark or None, unread)
+
+    def _close(self, watch: Watch) -> None:
+        self._standbys -= watch.is_standby
+        self._hub.close(watch)
 
     def _forget_oldest(self) -> None:
         name = next(iter(self._idle))
         watch = self._idle.pop(name)[0]
-        self._hub.close(watch)
+        self._close(watch)
         if watch.cursor is not None:
             self._bookmarks[name] = watch.cursor, watch.unread
             if len(self._bookmarks) > _BOOKMARKS_MAX:
                 del self._bookmarks[next(iter(self._bookmarks))]
 
     async def _tick(self) -> None:
-        while self.count:
+        self._reached = self._context.vitals.reaches
+        while self._polling or self._idle:
             await asyncio.sleep(TICK_S)
             self._hub.tick()
+            self._check_quorum()
             while self._idle and next(iter(self._idle.values()))[1] + _IDLE_S < self.now():
                 self._forget_oldest()
         self._is_ticking = False
+
+    def _check_quorum(self) -> None:
+        """End the polls of a node that has just lost its quorum. Their reads would take seconds to fail (W12)."""
+        context = self._context
+        if self._lone_polls:
+            self._quorum_check.tick()
+        before, self._reached = self._reached, context.vitals.reaches
+        if len(self._reached) < len(before):
+            up = {context.id, *self._reached}
+            if not any([is_majority(each.old, up) for each in context.cluster_map.ranges]):
+                _send_away(self._polling)
 
     def now(self) -> float:
         return self._context.now()
@@ -174,3 +215,9 @@ class Watches:
 
     def flush(self) -> None:
         """Do nothing: results are not buffered."""
+
+
+def _send_away(watches: dict[Watch, None]) -> None:
+    for watch in watches:
+        if watch.reply is not None:
+            watch.reply(NO_QUORUM)

@@ -294,9 +294,12 @@ def test_a_failed_node_delays_a_free_lock_once_and_by_less_than_300_ms(fault):
             await kv.put("warm-up", "")
         home = stage.replicas(b"l")[0]
         home.kill() if fault == "kill" else home.process.loop.pause(5)
-        for seconds in (0.3, 0.02):
-            async with asyncio.timeout(seconds), kv.lock("l", timeout=0.01) as lock:
-                assert lock.held
+        # The standby queue lets the first acquisition go ahead before the next node has stopped relaying to the home.
+        for acquisitions, seconds in ((2, 0.3), (1, 0.02)):
+            async with asyncio.timeout(seconds):
+                for _ in range(acquisitions):
+                    async with kv.lock("l", timeout=0.01) as lock:
+                        assert lock.held
 
     run(script)
 
@@ -374,7 +377,7 @@ def test_a_long_wait_needs_no_writes_and_few_requests():
         await asyncio.sleep(1)
         kv.put = None
         await asyncio.sleep(20)
-        assert lock._acquisition._turn._serial < 10
+        assert lock._acquisition._turn._serial < 2 * 10, "for the queue and the standby queue"
         assert waiting.cancel()
 
     run(script)

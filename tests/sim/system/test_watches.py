@@ -423,7 +423,9 @@ async def count_prompt_events(kv, watch, key, writes):
 @catches("W6", "core.scan:PageBuilder.advance", "elif not is_in_slots(key, operation.unread):", "else:")
 @catches("W6", "paxos.read.scanner:Scanner._proceed", "self._shard_of", "lambda key: 1")
 @catches("W6", HUB + "_probe_unread", "watch.stuck or ", "")
-def test_expired_keys_on_a_shard_that_cannot_delete_them_delay_no_other():
+def test_expired_keys_on_a_shard_that_cannot_delete_them_delay_no_other(monkeypatch):
+    monkeypatch.setattr("paxoskv.client.watches.standby._STANDBYS_MAX", 0)  # A standby would hide the delays.
+
     async def script(stage, kv):
         lost = without_quorum(stage, (1, 2))
         reachable = [key for key in KEYS if key not in lost]
@@ -577,7 +579,7 @@ def test_a_failed_poll_never_reconnects_a_watch_that_lacks_a_shard():
 
 
 @catches("W8", BACKLOG + "add_postponed", "self._view.give_up(key)", "pass")
-@catches("W8", READER + "_poll", "self._polls.close()", "pass")
+@catches("W8", READER + "_send_poll", "self._polls.close()", "pass")
 def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach_for_a_while():
     """Only the client's reads fail, so the watch's node has no reason to scan again."""
 

@@ -1,0 +1,184 @@
+"""Watches, long polls and lock waiters do not wait for a node that has failed (W10 to W12), in virtual time."""
+
+import asyncio
+import math
+from dataclasses import replace
+
+import pytest
+from harness.rules import Rules
+
+from paxoskv.client.watches.backlog import Backlog
+from paxoskv.core.limits import Capacity
+from paxoskv.core.watch.messages import WatchBatch
+from sim.system import scripted
+from sim.system.node_failures import FAILURES, both_ways, cut_from_peers, outgoing
+from sim.system.scripted import run
+from sim.system.test_http_ids import _tasks_through_the_loop, call, enable_api  # noqa: F401
+
+BOUND_S = 0.25
+READER = "client.watches.reader:WatchReader."
+BACKLOG = "client.watches.backlog:Backlog."
+rules = Rules()
+
+
+def polled(stage):
+    return next(server for server in stage.cluster.servers if server.node and server.node.watches.count)
+
+
+def scanned_keys(stage):
+    return sum(server.node.driver.engine.scanner.counters["scan_keys"] for server in stage.cluster.servers)
+
+
+@pytest.mark.parametrize(("mode", "failure"), [("paxos", "cut from peers"), ("raft", "cut from clients")])
+def test_an_observer_that_has_long_been_idle_does_not_wait_for_its_node(mode, failure):
+    async def script(stage, kv):
+        leaders = kv.election("l").observe()
+        assert await anext(leaders) is None
+        await asyncio.sleep(4)
+        await FAILURES[failure](stage, polled(stage))
+        waiting = asyncio.ensure_future(anext(leaders))
+        await stage.remote(lambda other: other.election("l").campaign("me"))
+        assert await asyncio.wait_for(waiting, BOUND_S) == b"me"
+
+    run(script, mode)
+
+
+def test_a_healthy_watch_reads_nothing_itself_and_its_idle_standby_sends_nothing():
+    async def script(stage, kv):
+        kv._call = None
+        async with stage.connect() as writer, kv.watch(prefix="p/") as watch:
+            await watch.first_state()
+            for _ in range(10):
+                await asyncio.gather(watch.next(), writer.put("p/k", "v"))
+            assert await watch.next(0.5) is None
+            targets = set()
+            stage.world.network.taps[stage.here.address] = lambda end, _: targets.add(end.route[1])
+            await asyncio.sleep(2)
+            assert targets == {polled(stage).host.address}
+        await asyncio.sleep(0.05)
+        assert not any(server.node.watches._hub._watches for server in stage.cluster.servers)
+
+    run(script)
+
+
+@rules.catches("W11", "reads are not recorded", READER + "_read", "self._in_flight is not None", "False")
+def test_a_slow_link_causes_no_scan_and_its_late_batch_undoes_nothing():
+    async def script(stage, kv):
+        async with stage.through(2) as writer, kv.watch(prefix="p/") as watch:
+            await writer.put("p/k", "old")
+            await watch.next()
+            assert await watch.next(3.5) is None
+            scanned, link = scanned_keys(stage), watch._reader._polls.link
+            stage.world.network.slow[polled(stage).host.address, stage.here.address] = 0.3
+            for value in b"1", b"2":
+                event, _ = await asyncio.gather(watch.next(BOUND_S), writer.put("p/k", value))
+                assert event.value == value
+            assert await watch.next(1) is None
+            assert (scanned_keys(stage), watch._reader._polls.link) == (scanned, link)
+
+    run(script)
+
+
+@pytest.mark.parametrize("late", ["value", "delete", "scan"])
+@rules.catches("W11", "no further read", BACKLOG + "add", "self._postponed[item.key] =", "_ =", "delete")
+@rules.catches("W11", "the batch wins", BACKLOG + "add", "return False", "return True", "scan")
+def test_a_key_is_read_again_if_a_late_batch_disagrees_on_whether_it_exists(late):
+    present, absent = WatchBatch([(b"k", b"v", 5, 0)]), WatchBatch([(b"k", None, 0, 0)])
+    backlog = Backlog(b"", is_prefix=True, skips_renewals=False)
+    for batch in [present, absent] if late == "value" else [present]:
+        backlog.add(batch, math.inf)
+        backlog.take()
+    backlog.add({"value": present, "delete": absent, "scan": WatchBatch([], True, True)}[late], math.inf, {b"k"})
+    assert (len(backlog), backlog.next_postponed(9, 9)) == (0, [b"k"])
+
+
+@rules.catches("W11", "the scan's end deletes", BACKLOG + "add", "self._view.postpone(key)", "pass")
+def test_a_key_that_was_created_behind_the_first_page_of_a_scan_is_not_reported_as_deleted():
+    backlog = Backlog(b"", is_prefix=True, skips_renewals=False)
+    backlog.add(WatchBatch([(b"k", b"v", 5, 0)]), math.inf)
+    backlog.take()
+    backlog.add(WatchBatch([], begins_scan=True), math.inf, {b"k"})
+    backlog.add(WatchBatch([], ends_scan=True), math.inf)
+    assert (len(backlog), backlog.next_postponed(9, 9)) == (0, [b"k"])
+
+
+def test_changes_do_not_wait_for_the_scan_after_a_failover(monkeypatch):
+    monkeypatch.setitem(scripted.ROOMY, "capacity", replace(Capacity(), page_bytes=1))
+
+    async def script(stage, kv):
+        await kv.put_many({f"p/{number}": "old" for number in range(60)})
+        async with kv.watch(prefix="p/") as watch:
+            await watch.first_state()
+            await asyncio.sleep(1)
+            stage.world.network.slow.update({(stage.here.address, stage.host(node).address): 0.01 for node in (2, 3)})
+            polled(stage).kill()
+            await kv.delete("p/9")
+            assert await watch.next(BOUND_S) == (b"p/9", None, 0)
+            assert watch._reader._polls.is_scanning
+
+    run(script)
+
+
+@pytest.mark.parametrize(("mode", "within_s"), [("paxos", 0.5), ("raft", 2)])
+def test_an_http_long_poll_outlasts_pauses_and_ends_when_its_node_is_cut_off(mode, within_s):
+    async def script(stage, kv):
+        await enable_api(stage)
+        waiting = asyncio.create_task(call(stage, 1, "GET kv/k?changed_from=0"))
+        for node in 1, 2, 3:
+            await asyncio.sleep(0.3)
+            with stage.paused(node):
+                await asyncio.sleep(0.9)
+        await asyncio.sleep(0.5)
+        assert not waiting.done()
+        await cut_from_peers(stage, stage.server(1))
+        assert (await asyncio.wait_for(waiting, within_s))[0] == 503
+
+    run(script, mode)
+
+
+def test_a_node_ends_its_polls_when_it_loses_its_links_to_a_majority():
+    async def script(stage, kv):
+        async with stage.through(1) as alone, alone.watch("k") as watch:
+            await watch.next()
+            await asyncio.sleep(0.2)
+            with stage.killed(2, 3):
+                await stage.until(lambda: not watch.is_connected, within_s=0.1)
+
+    run(script)
+
+
+@pytest.mark.parametrize("failure", ["paused", "packet loss"])
+def test_waiters_take_their_turns_although_the_queues_node_fails(failure):
+    async def script(stage, kv):
+        async def work():
+            async with stage.connect() as client:
+                for _ in range(6):
+                    async with client.lock("l"):
+                        delays.append(stage.now - releases[-1])
+                        await asyncio.sleep(0.03)
+                        releases.append(stage.now)
+
+        async with kv.lock("l"):
+            workers = asyncio.gather(*[work() for _ in range(4)])
+            await asyncio.sleep(1)
+            await FAILURES[failure](stage, stage.server(kv._router.pick_replica(b"l", ()).node))
+            delays, releases = [], [stage.now]
+        await workers
+        assert max(delays) < BOUND_S
+
+    run(script)
+
+
+def test_a_lock_is_handed_over_although_only_its_holder_has_lost_the_queues_node():
+    async def script(stage, kv):
+        async with kv.lock("l"):
+            waiting = asyncio.create_task(stage.remote(lambda other: other.lock("l").acquire()))
+            await asyncio.sleep(0.1)
+            home = stage.server(kv._router.pick_replica(b"l", ()).node)
+            stage.world.network.blocked.update(both_ways(outgoing(stage, home, peers=False)))
+        await asyncio.wait_for(waiting, BOUND_S)
+
+    run(script)
+
+
+test_mutant = rules.mutant_test()
