@@ -243,6 +243,12 @@ BUSY_METRICS = ["writes per s", "p99 ms", "slowest ms", "worst ms", "errors"]
             {key: ["value"] for key in ("CPU ms per s", "busiest node's", "connections", "frames per s", "kB per s")},
         ),
         ("non_replica", 6, "SET, clients: 1, p50 ms", {key: ["value"] for key in ("replica", "non-replica", "ratio")}),
+        (
+            "planned_changes",
+            9,
+            "grow",
+            {mode: ["slowest ms", "worst ms", "p99 ms", "writes", "errors"] for mode in clusters.MODES},
+        ),
         ("busy_faults", 4, "throttle", {"paxos": [*BUSY_METRICS, "p99 ratio"], "raft": BUSY_METRICS}),
         (
             "failover",
