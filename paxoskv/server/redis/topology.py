@@ -15,7 +15,7 @@ def assign_primaries(cluster_map: ClusterMap, reachable: Collection[int]) -> dic
     refuse to start unless every slot is covered.
     """
     primaries: dict[int, list[tuple[int, int]]] = {}
-    for each, end in cluster_map.spans():
+    for each, end in cluster_map.in_force().spans():
         nodes = [node for node in each.new if node in reachable] or sorted(reachable)
         size = end - each.start
         for index, node in enumerate(nodes):

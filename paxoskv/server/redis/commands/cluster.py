@@ -105,7 +105,7 @@ def nodes(session: Session, arguments: Arguments) -> bytes:
 def info(session: Session, arguments: Arguments) -> bytes:
     cluster_map, reachable = session.host.cluster_map, session.host.reachable_nodes()
     available = 0
-    for each, end in cluster_map.spans():
+    for each, end in cluster_map.in_force().spans():
         if is_majority(each.old, reachable) and is_majority(each.new, reachable):
             available += end - each.start
     fields = {
