@@ -30,7 +30,6 @@ COMPILED = [
     "server/loader.py",
     "server/monitoring/tracing.py",
     "server/node.py",
-    "server/pauses.py",
     "server/peers/link.py",
     "server/peers/listener.py",
     "server/peers/peers.py",
@@ -39,6 +38,7 @@ COMPILED = [
     "storage/journal/writer.py",
     "transactions/iteration.py",
     "wire/framing.py",
+    "wire/net/pauses.py",
     "wire/paxos.py",
     "wire/tagged.py",
 ]

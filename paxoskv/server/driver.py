@@ -21,7 +21,6 @@ from paxoskv.raft.messages import Forward
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.server.context import NodeContext
 from paxoskv.server.loader import Loader
-from paxoskv.server.pauses import ABANDONED
 from paxoskv.storage.contract import Storage
 from paxoskv.transactions.iteration import IterationRunner
 from paxoskv.transactions.layer import TransactionLayer
@@ -29,6 +28,7 @@ from paxoskv.transactions.notes import Notes
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import framing
 from paxoskv.wire.net.output_backlog import OutputBudget
+from paxoskv.wire.net.pauses import ABANDONED
 
 
 class Output(Protocol):

@@ -14,7 +14,6 @@ from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.session import AccessControl, Session
-from paxoskv.server.pauses import Pauses
 from paxoskv.server.redis.atomic.worker import respond
 from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.cursors import Cursors
@@ -22,6 +21,7 @@ from paxoskv.server.redis.session import Sessions
 from paxoskv.transactions.transaction import FoundKey, Transaction
 from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
+from paxoskv.wire.net.pauses import Pauses
 
 Judge = Callable[[Operation], Result | None]
 

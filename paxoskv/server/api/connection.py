@@ -23,8 +23,8 @@ from paxoskv.server.clients.connection import BACKLOG_S_MAX
 from paxoskv.server.clients.request_policy import STOPPING, error_of
 from paxoskv.server.lifecycle.listening import Port
 from paxoskv.server.node import Node
-from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.pauses import ABANDONED, Sender
 
 TICK_S = 1.0
 """Limits are counted in ticks, so that a pause of this node does not count against its clients."""

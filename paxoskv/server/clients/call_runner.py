@@ -14,9 +14,9 @@ from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
-from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
+from paxoskv.wire.net.pauses import ABANDONED, Sender
 
 CALLS_MAX: Final = 20_000
 """Calls in flight per connection. Most are idle long polls."""

@@ -19,13 +19,13 @@ from paxoskv.server.clients.call_runner import CALL_TIMEOUT_S, CallRunner
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
-from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.transactions.caller import Caller
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.client import Answer
 from paxoskv.wire.handshake import validate
 from paxoskv.wire.net.client_socket import ClientSocket
+from paxoskv.wire.net.pauses import ABANDONED, Sender
 from paxoskv.wire.security.tls_stream import TlsStream
 
 # Reading pauses at this many operations in flight.

@@ -11,13 +11,13 @@ from typing import Final
 from paxoskv.core.address import Address
 from paxoskv.core.results import Result
 from paxoskv.server.auth.login import LoginGate
-from paxoskv.server.pauses import Sender
 from paxoskv.server.redis.host import Host
 from paxoskv.server.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.server.redis.pipeline import Pipeline, Waiter
 from paxoskv.server.redis.session import Session, Sessions
 from paxoskv.wire.net.client_socket import ClientSocket
 from paxoskv.wire.net.partial_requests import SMALL_BYTES
+from paxoskv.wire.net.pauses import Sender
 from paxoskv.wire.net.sockets import has_hung_up
 
 BACKLOG_S_MAX: Final = 60.0

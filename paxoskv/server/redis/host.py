@@ -8,11 +8,11 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.server.auth.session import Session
-from paxoskv.server.pauses import Pauses
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
+from paxoskv.wire.net.pauses import Pauses
 
 TIME_POLL_S: Final = 0.01
 

@@ -21,7 +21,6 @@ from paxoskv.core.context import SMALL_REPLY_BYTES
 from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.server.redis import replies, rights
 from paxoskv.server.redis.atomic.job import DEFERRED, Job
 from paxoskv.server.redis.commands import find
@@ -47,6 +46,7 @@ from paxoskv.server.redis.parser import DISCARDED
 from paxoskv.server.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
 from paxoskv.server.redis.validation import Validator
 from paxoskv.server.redis.watched import observe_call, observe_plan
+from paxoskv.wire.net.pauses import ABANDONED, Sender
 
 _CALLS_MAX: Final = 256
 """Maximum number of unanswered calls per connection."""
@@ -95,7 +95,7 @@ class Pipeline:
         self.queued: deque[list[bytes]] = deque()
         """Commands that have not started. An empty command marks the position of a protocol error."""
         self.stamp = 0.0
-        """The pause clock when the queued commands arrived (`server.pauses`)."""
+        """The pause clock when the queued commands arrived (`wire.net.pauses`)."""
         self.last_stamp = 0.0
         """The same for the last of them, which may be known to be younger."""
         self.ended = False

@@ -10,6 +10,7 @@ from paxoskv.server.api.connection import Connection
 from paxoskv.server.api.responses import respond
 from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
+from paxoskv.wire.net.pauses import Pauses
 
 HEAD = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n"
 
@@ -31,6 +32,7 @@ async def settle():
 def connect(routes):
     node = Mock(clients=Mock(http={}, excess={}, is_over_limit=False))
     node.context.loop = asyncio.get_running_loop()
+    node.context.pauses = Pauses()
     node.dispatcher = Mock(key_bytes_max=10, clients_max=10, output_budget=OutputBudget(1000), stopping=False)
     node.dispatcher.partial_requests = PartialRequests(print)
     node.dispatcher.policy.check_session.return_value = None

@@ -11,10 +11,10 @@ from paxoskv.core import errors
 from paxoskv.core.address import Address
 from paxoskv.server.clients import call_runner, connection
 from paxoskv.server.monitoring.requests import RequestStats
-from paxoskv.server.pauses import Sender
 from paxoskv.server.redis.atomic import executor, process
 from paxoskv.server.redis.commands import transactions
 from paxoskv.wire.client import CallRequest
+from paxoskv.wire.net.pauses import Sender
 
 pytestmark = [pytest.mark.interpreted, pytest.mark.parametrize("mode", ["paxos", "raft"])]
 

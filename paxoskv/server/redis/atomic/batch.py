@@ -16,7 +16,6 @@ from paxoskv.core import errors
 from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, TRANSACTION, Operation
 from paxoskv.core.results import Result
-from paxoskv.server.pauses import ABANDONED
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import DEFERRED, Job
 from paxoskv.server.redis.atomic.limits import REMEDY
@@ -26,6 +25,7 @@ from paxoskv.server.redis.host import TIME_POLL_S, Host
 from paxoskv.server.redis.transaction import mark_present
 from paxoskv.transactions import transaction as layer
 from paxoskv.transactions.results import is_error, is_in_doubt
+from paxoskv.wire.net.pauses import ABANDONED
 
 _GRACE_S: Final = 1.0
 """Extra time for an attempt that starts just before a deadline."""

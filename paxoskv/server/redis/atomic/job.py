@@ -48,7 +48,7 @@ class Job(Operation):
         self.may_follow = True
         """False once it was in a batch that broke the worker. It could otherwise break that of each job before it."""
         self.is_abandoned: Callable[[], bool] = bool
-        """Whether the job has waited through a pause of the node, and must not start (`server.pauses`)."""
+        """Whether the job has waited through a pause of the node, and must not start (`wire.net.pauses`)."""
         self.puts: dict[bytes, Write] = {}
         """The writes of an MSET, in place of steps. They need neither the worker nor the read right."""
         self.submitted_at = 0.0

@@ -8,11 +8,11 @@ from paxoskv.core import errors, operations
 from paxoskv.core.numbers import parse_integer
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.server.pauses import ABANDONED
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import Job
 from paxoskv.server.redis.session import Session
 from paxoskv.transactions.results import KEY_BUSY
+from paxoskv.wire.net.pauses import ABANDONED
 
 Arguments = list[bytes]
 """A command's arguments, without its name."""
@@ -55,7 +55,7 @@ class CommandCall:
         self.silent = False
         """Whether CLIENT REPLY suppresses the reply."""
         self.stamp = 0.0
-        """The pause clock when the command arrived (`server.pauses`)."""
+        """The pause clock when the command arrived (`wire.net.pauses`)."""
 
 
 @final
