@@ -177,7 +177,8 @@ class OutcomeUnknown(PaxosKVError):
 class ValueUnavailable(OutcomeUnknown):
     """A resent write took effect exactly once, but its result was too large to be kept for the resend.
 
-    The limit is 64 bytes for a value, and 2 KiB for all results of a transaction. Do not repeat the write.
+    The limit is 64 bytes for a value, and 2 KiB for all results of a transaction. A busy key may keep only the latest
+    16 KiB of transactions' results. Do not repeat the write.
     """
 
     code, status = "value-unavailable", 33

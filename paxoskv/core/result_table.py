@@ -15,6 +15,7 @@ import msgspec
 
 from paxoskv.core.limits import Retention
 from paxoskv.core.operations import COMMITTED, UNCHANGED
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.retry import (
     DIGEST_BYTES,
@@ -41,6 +42,7 @@ FUTURE_MS: Final = 1000
 THREE_ITEMS: Final = 0x93
 """The first byte of a msgpack array of three items."""
 
+_DROPS_OUTCOME: Final = RareBranch("full result table drops an outcome", "results")
 _WATERMARK_BYTES: Final = 2 * TIMESTAMP_BYTES
 _ZERO: Final = bytes(TIMESTAMP_BYTES)
 # The msgpack bytes before the id in a table with one entry.
@@ -267,11 +269,37 @@ class ResultTable:
         """Enforce all limits of `retention`, including the encoded size, and encode the table."""
         self.trim(now_ms, retention)
         encoded = self.encode()
+        excess = len(encoded) - retention.table_bytes
+        if excess > 0 and self._drop_outcomes(excess, retention.table_bytes // 3):
+            encoded = self.encode()
         while len(encoded) > retention.table_bytes and self.results:
             count = len(self.results)
             self.evict_earliest(count - count * retention.table_bytes // len(encoded))
             encoded = self.encode()
         return encoded
+
+    def _drop_outcomes(self, wanted_bytes: int, kept_bytes: int) -> bool:
+        """Make room by dropping the earliest long outcomes, but not their entries (R19). Returns whether it has.
+
+        A dropped outcome affects only a resend of that transaction, which still learns whether it has taken effect. An
+        eviction raises a watermark, and so refuses every older resend, even of a write that has not executed yet.
+
+        The latest `kept_bytes` of long outcomes stay, as their answers are the likeliest to be in flight. Otherwise a
+        table that is full of short entries would drop each long outcome in the step that stores it.
+        """
+        sizes: dict[bytes, int] = {}
+        for operation_id, result in self.results.items():
+            value = result.value
+            if type(value) is bytes and len(value) > VALUE_BYTES_MAX:
+                sizes[operation_id] = len(value) - 1  # The status takes its place.
+        freed, freed_max = 0, sum(sizes.values()) - kept_bytes
+        for operation_id, size in sizes.items():
+            if freed >= wanted_bytes or freed + size > freed_max:
+                break
+            _DROPS_OUTCOME.hit()
+            self.results[operation_id] = without_value(self.results[operation_id])
+            freed += size
+        return freed > 0
 
     def highest_timestamp(self) -> int:
         """Return the time floor that dropping this table requires (R10)."""

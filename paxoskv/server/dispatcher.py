@@ -261,7 +261,8 @@ class Dispatcher:
         assert operation.kind == TRANSACTION
         if self.stats is not None:
             self.stats.record_start([operation])
-        admitted = admit_transaction(self._context, self.policy, operation, session)
+        # Only native clients have a `caller`. The HTTP API reports a failed action without the key's value.
+        admitted = admit_transaction(self._context, self.policy, operation, session, shows_value=caller is not None)
         if isinstance(admitted, Transaction):
             admitted.caller = caller
             self.policy.drop_unsupported_digests([operation])

@@ -32,7 +32,7 @@ from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction
 
-# Half of a result table, so that one group's outcomes do not evict each other.
+# Half of the outcomes that a full result table keeps, so that those of one group do not displace each other.
 _RECEIPT_BYTES_MAX: Final = 8 * 1024
 # The second copy of a resent id in a result table, and the entry's encoding.
 _RESENT_ENTRY_BYTES: Final = 28

@@ -8,6 +8,7 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.core import retry
 from paxoskv.core.limits import Retention
+from paxoskv.core.operations import COMMITTED
 from paxoskv.core.result_table import FirstCopies, ResultTable, latest_timestamp, starting_at
 from paxoskv.core.results import Result
 from paxoskv.core.retry import WriteCopies, WriteIds
@@ -42,6 +43,22 @@ def test_a_table_stays_within_its_limits_and_keeps_the_latest_results(value):
     assert 100 < len(table.results) <= Retention().entries
     assert ResultTable(encoded).lookup(writes[-1]) == result
     assert ResultTable(encoded).check(WriteCopies(writes[0]).resend(), 1000).status == retry.REFUSED
+
+
+@pytest.mark.parametrize(
+    ("sizes", "ids_min", "outcomes_min"),
+    [([35] * 600, 512, 512), ([64] * 600, 400, 400), ([1024] * 600, 512, 16), ([64] * 600 + [1024] * 20, 250, 16)],
+    ids=["short", "longest that is never dropped", "long", "long after short"],
+)
+def test_a_full_table_keeps_hundreds_of_ids_and_the_latest_outcomes(sizes, ids_min, outcomes_min):
+    ids, table = WriteIds(0), ResultTable()
+    for size in sizes:
+        table.record(retry.with_digest(ids.issue(1), b""), Result(COMMITTED, bytes(size), 0))
+    encoded = table.trim_and_encode(1000, Retention())
+    assert len(encoded) <= Retention().table_bytes < 2**16
+    kept = ResultTable(encoded)
+    assert len(kept.results) == len(kept.resent) == len(kept.stamps) >= ids_min
+    assert [len(each.value) for each in kept.results.values()][-outcomes_min:] == sizes[-outcomes_min:]
 
 
 def test_no_order_of_copies_clocks_evictions_and_collections_executes_a_write_twice():

@@ -6,14 +6,19 @@ from harness.transactions import UNKNOWN, World, check, get, incr, put
 
 from paxoskv.core import errors
 from paxoskv.core.guard_operations import Commit
+from paxoskv.core.limits import Retention
 from paxoskv.core.operations import CONDITION_FAILED, OK
-from paxoskv.core.result_table import OUTCOME_BYTES_MAX
-from paxoskv.core.retry import VALUE_UNAVAILABLE, as_resend
+from paxoskv.core.result_table import OUTCOME_BYTES_MAX, ResultTable
+from paxoskv.core.retry import VALUE_UNAVAILABLE, as_resend, timestamp_of
+from paxoskv.core.transaction import decode_answer
 
 A, B = b"a", b"b"
 BOTH = (incr(A), incr(B))
 ONCE = {"a": b"1", "b": b"1"}
 COMMITTER = "transactions.committer:Committer."
+STORED_FORM = "transactions.transaction:Transaction.stored_form"
+DROP = "core.result_table:ResultTable._drop_outcomes"
+SHORTENS = "self.results[operation_id] = without_value(self.results[operation_id])"
 rules = Rules()
 catches = rules.catches
 
@@ -71,6 +76,49 @@ def test_a_resend_learns_of_the_commit_if_the_outcome_was_too_large_to_store():
     resend = world.wait(world.begin(2, incr(A), get(B), retry=as_resend(first)))
     assert (resend.status, resend.result.value) == (VALUE_UNAVAILABLE, bytes((OK,)))
     assert world.settle()["a"] == b"1"
+
+
+@catches("R17", "failure_stored_whole", STORED_FORM, "len(stored) > VALUE_BYTES_MAX", "False", 1)
+@catches("R19", "failure_called_success", STORED_FORM, "CONDITION_FAILED", "0", 1)
+@catches("R19", "failure_without_digest", STORED_FORM, "return self.digest + ", "return ", 1)
+@pytest.mark.parametrize("count", [1, 100], ids=["alone", "grouped"])
+def test_a_failed_check_stores_no_long_value_and_still_keeps_a_late_copy_from_succeeding(count):
+    world = World(a=bytes(1000))
+    ids, actions = [world.new_id() for _ in range(count)], (check(A, b"open"), incr(B))
+    calls = [world.begin(1, *actions, retry=as_resend(each)) for each in ids]
+    world.settle()
+    assert {decode_answer(call.result.value).results[0].value for call in calls} == {bytes(1000)}
+    assert len(world.registers[A].table.encode()) < 80 * count
+    world.call(1, put(A, b"open"))
+    late = [world.begin(2, *actions, retry=each) for each in ids]
+    assert world.settle() == {"a": b"open"}
+    assert {(call.status, call.result.value) for call in late} == {(VALUE_UNAVAILABLE, bytes((CONDITION_FAILED,)))}
+
+
+@catches("R19", "success_called_failure", STORED_FORM, "outcome.status in errors.FAILURES and ", "", 1)
+@catches("R19", "id_dropped", DROP, SHORTENS, "del self.results[operation_id]", 1)
+@catches("R19", "status_lost", DROP, "(self.results[operation_id])", "(Result(UNCHANGED, None, 0))", 1)
+@catches("R19", "ids_go_first", "core.result_table:ResultTable.trim_and_encode", "excess > 0", "False", 1)
+@pytest.mark.parametrize("together", [1, 4], ids=["alone", "grouped"])
+def test_a_full_table_gives_up_outcomes_before_ids(together):
+    def send(node, copies):
+        calls = []
+        for copy in copies:
+            calls.append(world.begin(node, incr(A), get(B), retry=copy))
+            if len(calls) % together == 0:
+                world.wait(*calls)
+        assert world.settle()["a"] == b"8"
+        return calls
+
+    world = World(b=bytes(1000))
+    lost, *ids = [world.new_id() for _ in range(9)]
+    send(1, ids)
+    register = world.registers[A]
+    register.table = ResultTable(register.table.trim_and_encode(timestamp_of(lost), Retention(table_bytes=4000)))
+    resends = send(2, map(as_resend, ids))
+    assert {(call.status, call.result.value) for call in resends[:5]} == {(VALUE_UNAVAILABLE, bytes((OK,)))}
+    assert [call.values for call in resends[5:]] == [[number, bytes(1000)] for number in (6, 7, 8)]
+    assert world.transact(2, incr(A), retry=as_resend(lost)) == [9]
 
 
 @catches(

@@ -545,13 +545,14 @@ def test_a_lack_of_memory_is_not_stored_as_the_result_of_an_id(count):
 
 @catches("X27", "resends_count_once", "transactions.group:_table_bytes", "if receipt.retry[ID_BYTES]", "if False")
 def test_the_receipts_of_resends_fit_into_a_result_table_three_times():
+    """Releases up to 0.4.0 have tables of a third of the size, and may own the key during an upgrade."""
     world = World()
     for _ in range(MEMBERS_MAX):
         world.begin(1, incr(A), retry=as_resend(world.new_id()))
     for _ in range(3):
         world.execute(release := world.intercept(1, Release))
         world.lose(release)
-    assert len(world.registers[A].table.encode()) <= Retention().table_bytes
+    assert len(world.registers[A].table.encode()) <= Retention().table_bytes // 3
 
 
 @catches("X27", "no_receipt_limit", DRAFT + "add", "if len(receipts) > 1 and", "if False and")

@@ -12,7 +12,7 @@ from paxoskv.core import guard, guard_operations, operations, receipts
 from paxoskv.core.operations import Operation
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
-from paxoskv.core.retry import TIMESTAMP_MAX, timestamp_of
+from paxoskv.core.retry import TIMESTAMP_MAX, timestamp_of, without_value
 from paxoskv.paxos import reference
 from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.reference import Register, Version, Vote, Write
@@ -164,7 +164,7 @@ def _refuse(origin: int, write: Operation, value: Value, version: Version) -> tu
 
 
 def _matches(computed: Value, proposed: Value) -> bool:
-    """Whether the values are equal, except for results that were evicted under the watermarks (R7)."""
+    """Whether the values are equal, except for results evicted under the watermarks (R7) or shortened (R19)."""
     if computed == proposed:
         return True
     if computed._replace(table=proposed.table) != proposed:
@@ -172,6 +172,10 @@ def _matches(computed: Value, proposed: Value) -> bool:
     table, kept = ResultTable(computed.table), ResultTable(proposed.table)
     for operation_id in [each for each in table.results if each not in kept.results]:
         table.evict(operation_id)
+    for operation_id, result in table.results.items():
+        is_outcome = result.status in (operations.COMMITTED, operations.UNCHANGED)
+        if is_outcome and kept.results[operation_id] == without_value(result):
+            table.results[operation_id] = without_value(result)
     return (
         (table.results, table.resent) == (kept.results, kept.resent)
         and table.evicted <= kept.evicted
