@@ -130,6 +130,7 @@ def failed_calls(kind, mode, victim, callers=128, seed=0):
         await kv.put(KEY, edited(-1))
         clients = [stage.connect() for _ in range(8)]
         await asyncio.gather(kill(), *map(keep_calling, range(callers), itertools.cycle(clients)))
+        await asyncio.gather(*[client.close() for client in clients])
         assert failures or int((await kv.get(KEY)).value) == sum(outcomes)
 
     run(script, mode)
