@@ -63,7 +63,7 @@ def test_a_script_that_deletes_waits_for_earlier_commands_and_later_scripts_wait
         replies = asyncio.ensure_future(send(stage, [*slow, INCR, INCR, TAKE, INCR, "INCR k", INCR]))
         await asyncio.sleep(0.02)
         assert (await kv.get("k")).value == b"2"
-        assert numbers(await replies) == [1, 2, 2, 1, 2, 3]
+        assert numbers(await asyncio.wait_for(replies, 1)) == [1, 2, 2, 1, 2, 3]
 
     run(script)
 
