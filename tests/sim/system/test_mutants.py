@@ -351,6 +351,8 @@ TRIAL_CASES = [
     )
     for mode in modes
 ]
+# These faults show when a lost joiner counts in quorums. The operator loses it so early that a staged move never does.
+UNSTAGED = {"core.cluster.map:ClusterMap.stage_move": lambda joint: joint}
 CASES = [
     *TRIAL_CASES,
     Case(
@@ -358,6 +360,7 @@ CASES = [
         {
             "paxos.engine:PaxosEngine.tick": ("self.map_refresh.tick()", "pass"),
             "server.membership.members:Members.confirm_map": lambda self, execute: asyncio.sleep(0),
+            **UNSTAGED,
         },
         ("liveness",),
         lambda scenario: has(scenario, "lose-joiner") and scenario.nodes == 1 and scenario.disk_s == 0.005,
@@ -377,7 +380,7 @@ CASES = [
     ),
     Case(
         "an abort needs the new replicas",
-        {"paxos.move.abort:Abort._is_decisive": needs_both_majorities},
+        {"paxos.move.abort:Abort._is_decisive": needs_both_majorities, **UNSTAGED},
         ("liveness",),
         lambda scenario: has(scenario, "lose-joiner") and scenario.nodes == 1,
     ),
