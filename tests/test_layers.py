@@ -32,7 +32,7 @@ ALLOWED = {
     "wire": {"core", "core.cluster", "wire.security"},
     "wire.peer": {"core", "transactions", "wire"},
     "wire.tagged": {"core", "wire", "wire.peer"},
-    "wire.paxos": {"core", "core.cluster", "paxos", "wire.peer", "wire.tagged"},
+    "wire.paxos": {"core", "core.cluster", "paxos", "wire", "wire.peer", "wire.tagged"},
     "wire.raft": {"core", "core.cluster", "raft", "wire.peer", "wire.tagged"},
     "wire.net": {"core"},
     "wire.security": {"core", "wire.net"},

@@ -15,8 +15,8 @@ from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
 from paxoskv.wire.checksums import CHECKSUMS, MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import keep_alive
+from paxoskv.wire.paxos import check_result_tables
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
-from paxoskv.wire.unchecked import check_result_tables
 
 _HANDSHAKE_S_MAX: Final = 5.0
 _NO_HANDSHAKE: Final = f"no handshake arrived within {_HANDSHAKE_S_MAX:g} s"
