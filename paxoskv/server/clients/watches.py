@@ -170,7 +170,7 @@ class Watches:
                 del self._bookmarks[next(iter(self._bookmarks))]
 
     async def _tick(self) -> None:
-        self._reached = self._context.vitals.reaches
+        self._reached = self._context.vitals.reaches or ()
         while self._polling or self._idle:
             await asyncio.sleep(TICK_S)
             self._hub.tick()
@@ -184,7 +184,7 @@ class Watches:
         context = self._context
         if self._lone_polls:
             self._quorum_check.tick()
-        before, self._reached = self._reached, context.vitals.reaches
+        before, self._reached = self._reached, context.vitals.reaches or ()
         if len(self._reached) < len(before):
             up = {context.id, *self._reached}
             if not any([is_majority(each.old, up) for each in context.cluster_map.ranges]):

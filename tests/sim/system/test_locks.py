@@ -195,8 +195,14 @@ def test_closing_the_client_undoes_an_acquire_in_progress():
 async def late_write(stage, kv):
     """The only node that the client knows runs the write after the client has given up on it."""
     client, server = await stage.connect(only=0), stage.cluster.servers[0]
-    put = client.put
-    client.put = lambda *arguments, **options: server.process.loop.pause(5) or put(*arguments, **options)
+    put, loop, slow = client.put, asyncio.get_running_loop(), stage.world.network.slow
+
+    def put_late(*arguments, **options):
+        slow[loop.machine.address, server.host.address] = 5
+        loop.call_later(5, slow.clear)
+        return put(*arguments, **options)
+
+    client.put = put_late
     with pytest.raises(paxoskv.LockTimeout):
         await client.lock("l", DAY, timeout=0).acquire()
     versions = []
