@@ -231,10 +231,12 @@ class Dispatcher:
         return [(operation, error) for operation in operations]
 
     def refuse(self, operation: Operation, session: Session, error: Result) -> None:
-        """Answer an operation as `submit` would, with `error` unless it fails an ordinary check."""
+        """Answer an operation as `submit` would, with `error` unless it fails a check for single-key operations."""
         if self.stats is not None:
             self.stats.record_start([operation])
-        answer: tuple[Operation, Result] = (operation, self.check(operation, session) or error)
+        # A transaction may exceed a value's size, and may only read its key. `check` would refuse either for good.
+        failure = None if operation.kind == TRANSACTION else self.check(operation, session)
+        answer: tuple[Operation, Result] = (operation, failure or error)
         self._context.loop.call_soon(self.deliver, [answer])
 
     def submit(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:

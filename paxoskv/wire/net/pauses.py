@@ -6,7 +6,7 @@ overwrite newer data, or count twice if the client has sent it again. Every port
 
     A write that has waited through a pause is refused if that wait reached its timeout, or if its sender has gone.
 
-A refusal has no effect and says so, which makes a wrong guess harmless to the data. Reads and logins always run.
+A refusal has no effect and says so, which makes a wrong guess harmless to the data. Plain reads and logins run.
 
 **The pause clock.** `Pauses.total_s` advances only while the process does not run. Input gets a *stamp*, the earliest
 reading of that clock at which it may have arrived, and keeps it through the node's queues. The clock of a healthy or

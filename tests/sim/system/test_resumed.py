@@ -6,8 +6,9 @@ from unittest import mock
 import pytest
 from harness.rules import Rules
 
+from paxoskv.core import transaction
 from paxoskv.core.address import Address
-from paxoskv.core.operations import PUT
+from paxoskv.core.operations import PUT, TRANSACTION
 from paxoskv.server.clients.calls import Access
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -287,6 +288,25 @@ def test_a_client_that_still_waits_sends_its_refused_write_again():
                 await asyncio.sleep(0.01)
             await late
         assert (await kv.get("n")).value == b"2"
+
+    run(script)
+
+
+def test_a_refused_transaction_that_is_larger_than_a_value_may_be_sent_again():
+    async def script(stage, kv):
+        value = bytes(stage.server(1).node.dispatcher.value_bytes_max)
+        argument = transaction.encode_request(transaction.Request([transaction.Action(PUT, b"k", value)]))
+        request = wire.Request(id=1, kind=TRANSACTION, key=b"k", argument=argument, condition=None, timeout_ms=3000)
+        line = await Line.open(stage)
+        with stage.paused(1):
+            line.send(framing.pack((wire.REQUESTS, [request])))
+            await asyncio.sleep(3.1)
+        await asyncio.sleep(1.1)
+        assert REFUSED in line.received
+        assert (await kv.get("k")).value is None
+        line.send(framing.pack((wire.REQUESTS, [request])))
+        await asyncio.sleep(1)
+        assert (await kv.get("k")).value == value
 
     run(script)
 

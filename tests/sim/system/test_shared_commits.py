@@ -96,4 +96,17 @@ def test_a_script_that_breaks_the_worker_fails_alone_and_does_so_only_twice():
         run(script)
 
 
+def test_exec_fails_if_the_script_before_it_has_seen_a_value_in_a_key_that_was_absent_at_watch():
+    async def script(stage, kv):
+        line = await Line.open(stage)
+        line.send(b"WATCH k\r\n")
+        await stage.until(lambda: line.received)
+        await kv.put("k", "7")
+        line.send(f"{TAKE}\r\nMULTI\r\nINCR k\r\nEXEC\r\n".encode())
+        await asyncio.sleep(0.5)
+        assert line.received.split() == [b"+OK", b":7", b"+OK", b"+QUEUED", b"*-1"]
+
+    run(script)
+
+
 test_mutant = rules.mutant_test()
