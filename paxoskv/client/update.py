@@ -24,8 +24,8 @@ _BACKOFF_S_MIN: Final = 0.002
 _BACKOFF_S_MAX: Final = 0.2
 # A hold costs a replicated write and delays other writers, so light contention is left to the backoff.
 _CONFLICTS_BEFORE_HOLD: Final = 3
-# A slower function might outlast its hold, and would have kept the other writers waiting for nothing.
-_HELD_RUN_S_MAX: Final = HOLD_MS_MIN / 2000
+# A node's failure can cost one hold. A call that loses more is too slow for them, as on a busy event loop.
+_LOST_HOLDS_MAX: Final = 2
 
 
 class Update:
@@ -42,6 +42,7 @@ class Update:
         self._version = 0
         self._read_at = 0.0
         self._conflicts = 0
+        self._lost_holds = 0
         self._wants_hold = False
         self._hold: Hold | None = None
         """The hold of the last read, until a node has answered the write that takes it over."""
@@ -69,15 +70,25 @@ class Update:
         try:
             return Entry(data, await (self._write_plain(data) if self._hold is None else self._write_held(data)))
         except ConditionFailed as conflict:
+            self._lost_holds += self._hold is not None
             self._hold = None
             if self._machine.monotonic() >= self._deadline:
                 reason = f"other writers kept changing the key for {self._timeout:g} s; the update was not applied"
                 raise Contended(reason, conflict.value, conflict.version) from None
         self._conflicts += 1
-        self._wants_hold = self._conflicts >= _CONFLICTS_BEFORE_HOLD and run_s <= _HELD_RUN_S_MAX
+        self._wants_hold = self._conflicts >= _CONFLICTS_BEFORE_HOLD and self._can_use_hold(run_s)
         await asyncio.sleep(self._machine.rng.uniform(0, self._backoff_s))
         self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
         return None
+
+    def _can_use_hold(self, run_s: float) -> bool:
+        """Whether the write is likely to reach the node before a hold lapses, even if the function takes twice as long.
+
+        A hold that lapses has kept all other writers waiting for nothing, and its write then queues behind their holds.
+        """
+        links = self._store._router.links
+        round_trip_s = min([link.connection.probes.round_trip_s for link in links if link.connection], default=0.0)
+        return self._lost_holds < _LOST_HOLDS_MAX and round_trip_s + 2 * run_s <= HOLD_MS_MIN / 1000
 
     async def _write_plain(self, data: bytes | None) -> int:
         if data is None:

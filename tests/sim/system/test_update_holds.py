@@ -70,3 +70,30 @@ def test_callers_whose_functions_raise_do_not_wait_for_each_others_holds_to_laps
         assert refused_at[-1] - refused_at[0] < 0.4  # A hold lapses after 50 ms.
 
     run(script)
+
+
+def test_a_client_whose_round_trip_outlasts_a_hold_takes_none():
+    async def script(stage, kv):
+        for server in stage.cluster.servers:
+            stage.world.network.slow[server.host.address, stage.here.address] = 0.06
+        async with stage.connect() as distant:
+            await asyncio.gather(*[distant.update("k", lambda count: int(count or 0) + 1) for _ in range(6)])
+        assert not count_holds(stage)
+
+    run(script)
+
+
+def test_an_update_takes_no_more_holds_after_two_have_lapsed():
+    async def script(stage, kv):
+        update = await after_three_conflicts(kv)
+        for _ in range(3):
+            # The function is fast, but its write is delayed until a rival has written.
+            with stage.cut_off():
+                write = asyncio.ensure_future(update.write("late"))
+                await stage.remote(lambda rival: rival.put("k", "rival"))
+            assert await write is None
+            await asyncio.sleep(0.1)
+            await update.read()
+        assert count_holds(stage) == 2
+
+    run(script)
