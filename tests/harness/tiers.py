@@ -27,7 +27,7 @@ QUICK_BUDGET_S = 140
 
 # With the most CPU seconds that a case may take.
 ALWAYS_QUICK = {
-    r"sim/system/test_no_stall.py::(?!.*\[transact-)": math.inf,
+    r"sim/system/test_no_stall.py::(?!.*\[transact-|test_no_feature)": math.inf,
     r"sim/test_mutants.py::test_the_simulator_catches": 0.2,
     r"sim/test_simulation.py::test_regression_seeds_pass\[paxos-305\]": math.inf,
     r"sim/test_simulation.py::test_regression_seeds_pass\[raft-73318\]": math.inf,
@@ -96,7 +96,7 @@ ALWAYS_IN_CI = (
     r"sim/test_transactions.py::test_random_runs_pass.*\[paxos",
     r"sim/system/test_runs.py::test_a_run_passes",
     r"sim/system/test_runs.py::test_runs_with_only_transactions",
-    r"sim/system/test_no_stall.py",
+    r"sim/system/test_no_stall.py::(?!.*any_node_fails)",
     r"sim/system/test_busy_keys.py",
     r"sim/system/test_runs.py::.*\[busy-fault-paxos",
     r"sim/system/test_runs.py::.*\[overload-paxos",
@@ -120,6 +120,8 @@ RELEASE_ONLY = (
     r"server/membership/test_replacing_after_upgrade",
     # It waits for 25 s.
     r"docs/test_http_recipes.*idle_watches",
+    # Further samples of what CI runs.
+    r"sim/system/test_no_stall.py::.*any_node_fails",
 )
 # Both modes share this code, so CI runs only one Raft variant in each of these files.
 FRONT_ENDS = (

@@ -4,12 +4,30 @@ import asyncio
 import contextlib
 
 import pytest
+from harness.features import FEATURES
 
+from sim.system.node_failures import FAILURES
 from sim.system.scripted import run
+from sim.system.stall_matrix import measure_cell
 from sim.system.test_routing import delayed_replies
 
 FAULTS = ["pause", "kill", "power cut", "partition", "cut off from its peers", "hung disk"]
 KEYS = 12
+# As stated in docs/guarantees.md.
+BOUND_S = 0.25
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+@pytest.mark.parametrize("feature", FEATURES)
+def test_no_feature_stalls_when_the_busiest_node_fails(feature, failure):
+    assert measure_cell(feature, failure, node=1) < BOUND_S
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+@pytest.mark.parametrize("feature", FEATURES)
+def test_no_feature_stalls_when_any_node_fails_during_a_call(feature, failure):
+    runs = [(1, 1), (1, 2), (2, 3), (3, 4)]
+    assert max(measure_cell(feature, failure, node, schedule) for node, schedule in runs) < BOUND_S
 
 
 def fail(stage, stack, fault, node):
