@@ -104,8 +104,9 @@ TRANSACTION: Final = 3
 
 # Step 1: the hedge delay.
 
-_DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
+_DELAYS_S_MIN: Final = (0.025, 0.025, 0.15, 0.025)
 """By request class: the shortest hedge delay. It keeps the brief pauses of a healthy node from causing hedges.
+The pages of scans differ too much in cost for their average to predict the next, so they get longer.
 Trial: test_a_brief_pause_of_a_node_causes_no_hedge"""
 _LATENCY_S_FIRST: Final = 0.05
 """The latency estimate before any reply. It is high, so that a client in another region does not hedge its first

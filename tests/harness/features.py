@@ -46,15 +46,17 @@ async def key_calls(connect, timed):
 
 @feature
 async def scans(connect, timed):
+    """Scans are spread over the nodes by their prefix. This one goes to node 1, like the other features' calls."""
+
     async def scan():
-        return [item async for item in kv.scan("item/")]
+        return [item async for item in kv.scan("user/")]
 
     async def step(number):
         assert len(await timed(scan())) == KEYS
-        await writer.put(f"item/{number % KEYS}", str(number))
+        await writer.put(f"user/{number % KEYS}", str(number))
 
     async with connect() as kv, connect() as writer:
-        await writer.put_many({f"item/{number}": "" for number in range(KEYS)})
+        await writer.put_many({f"user/{number}": "" for number in range(KEYS)})
         yield step
 
 
