@@ -23,6 +23,7 @@ _INTERRUPTED_SHARE: Final = 0.5
 # A command sends its request after about 15 batches of its event loop.
 _INTERRUPT_BATCHES_MAX: Final = 40
 _CRASH_SHARE: Final = 0.3
+_JOINT_LOSS_SHARE: Final = 0.5
 _SERVERS_MAX: Final = 9
 
 
@@ -85,7 +86,7 @@ class Operator:
             self._cluster.add_joiner()
 
     async def lose_joiner(self, rng: random.Random, seconds: float) -> None:
-        """Add a node, and lose it permanently just after it was admitted.
+        """Add a node, and lose it permanently just after it was admitted or, in some runs, once its move is joint.
 
         A node that has copied its slots is spared, since the final map may already depend on it. Sometimes
         the members crash at the same moment, when they may have chosen the move and not yet stored their new map.
@@ -95,6 +96,9 @@ class Operator:
             return
         server = cluster.add_joiner()
         await self._world.wait_until(lambda: server.client_address in cluster.endpoints(), 60, poll_s=0.002)
+        if self._world.new_rng("joiner loss").random() < _JOINT_LOSS_SHARE:
+            # No quorum depends on the node while its move is staged (M16). Its sync can then end within milliseconds.
+            await self._world.wait_until(lambda: not cluster.map.is_staged, 15, poll_s=0.0005)
         await asyncio.sleep(rng.choice((0, 0, 0.02)) * rng.random())
         database = server.drive.database
         has_copied = bool(database.trimmed or database.journal)

@@ -36,6 +36,7 @@ FIRST_SEEDS = {
     "a node trusts its own drifting clock": 1043,
     "a node expires keys by its own clock": 130,
     "a single node forgets a chosen move (M14)": 4697,
+    "an abort needs the new replicas": 514,
     "a voter takes its node list from cluster.toml": 6,
     "forked clients share operation ids": 3,
     "a checkpoint trims the journal first": 390,
@@ -351,7 +352,7 @@ TRIAL_CASES = [
     )
     for mode in modes
 ]
-# These faults show when a lost joiner counts in quorums. The operator loses it so early that a staged move never does.
+# For a fault that shows when a lost joiner counts in quorums from its admission on, as it does during an upgrade.
 UNSTAGED = {"core.cluster.map:ClusterMap.stage_move": lambda joint: joint}
 CASES = [
     *TRIAL_CASES,
@@ -380,7 +381,7 @@ CASES = [
     ),
     Case(
         "an abort needs the new replicas",
-        {"paxos.move.abort:Abort._is_decisive": needs_both_majorities, **UNSTAGED},
+        {"paxos.move.abort:Abort._is_decisive": needs_both_majorities},
         ("liveness",),
         lambda scenario: has(scenario, "lose-joiner") and scenario.nodes == 1,
     ),
