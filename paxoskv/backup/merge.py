@@ -49,6 +49,7 @@ class Merge:
         """Complete once `records` is exhausted."""
         self.decisions = Decisions()
         self._survivors = survivors
+        self._voting_map = self.newest.cluster_map.in_force()
         self._is_raft = self.newest.storage.identity.mode == "raft"
         self._has_unnamed = has_unreadable or any(each.damage.has_unnamed for each in survivors)
         self._named = {key for each in survivors for key in each.damage.keys if not is_system_key(key)}
@@ -148,7 +149,7 @@ class Merge:
 
     def _meet_every_quorum(self, witnesses: Collection[Survivor], slot: int) -> bool:
         nodes = {each.node for each in witnesses if each.has_synced(slot) and not each.lost_votes}
-        replicas = self.newest.cluster_map.range_of(slot)
+        replicas = self._voting_map.range_of(slot)
         return all(len(nodes.intersection(group)) >= blocking_size(group) for group in (replicas.old, replicas.new))
 
     def _choose(self, key: bytes, candidates: list[Survivor], copies: Mapping[Survivor, Record]) -> Survivor | None:

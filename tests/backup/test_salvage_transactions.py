@@ -190,3 +190,13 @@ async def test_a_decision_does_not_revive_a_key_that_was_deleted_and_collected(m
     anchor = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": Change(70, Write(b"new"))}))
     merge = Merge([Replica(node + 1, mode, [anchor, *others]) for node in range(survivors)], False)
     assert [record.key async for record in merge.records() if record.value is not None] == saved
+
+
+@pytest.mark.parametrize(("is_staged", "saved"), [(True, [b"a"]), (False, [b"a", b"k"])])
+async def test_the_new_replicas_of_a_staged_move_are_not_needed_to_prove_a_deletion(is_staged, saved):
+    anchor = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": Change(70, Write(b"new"))}))
+    survivors = [Replica(node, "paxos", [anchor]) for node in (1, 3)]
+    for each in survivors:
+        staged = each.cluster_map.begin_move(map(Member, (1, 2, 4)), 0).stage_move()
+        each.cluster_map = staged if is_staged else staged.activate_move()
+    assert [record.key async for record in Merge(survivors, False).records() if record.value is not None] == saved

@@ -39,7 +39,7 @@ async def check_node(dispatcher: Dispatcher, health: Health) -> str | None:
     # Replicas tend to fill their disks together. They still serve reads, and no other node would do better.
     if problem and (health.quorum or problem != "disk full"):
         return problem
-    current = dispatcher.cluster_map
+    current = dispatcher.cluster_map.in_force()
     served = {each.start for each in current.ranges if health.serves(each)}
     if not served:
         return await _read(dispatcher, _PROBE_KEY) and health.summary

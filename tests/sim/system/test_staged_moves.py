@@ -11,10 +11,14 @@ from paxoskv.client.admin import members
 from paxoskv.core import features
 from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.slots import key_slot
+from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.move.store import slots_held
+from paxoskv.server.monitoring import probes
 from paxoskv.wire import peer
 from paxoskv.wire.members import Abort
 from sim.system.changes import KEPT, admit_without_starting, lose_joiner, read_kept, settled
+from sim.system.faults import probe
 from sim.system.scripted import run
 from sim.system.test_planned_changes import prompt_writes, slow_starts
 
@@ -88,6 +92,23 @@ def test_a_move_stays_staged_while_its_new_replicas_have_no_majority():
         await settled(kv, 1, 2, 3, 4)
 
     run(script)
+
+
+def test_a_node_that_serves_its_old_slots_passes_its_probe_while_a_move_is_staged():
+    async def script(stage, kv):
+        new = stage.cluster.add_server()
+        file = stage.cluster.write_file({1: stage.server(1), 2: stage.server(2), 3: new}, epoch=2)
+        new.start()
+        await members.begin_change(kv, replace(file.as_change(), replicas=3))
+        new.kill()
+        await check_stays_staged(stage)
+        [lost] = stage.cluster.map.range_of(key_slot(MAP_KEY)).old
+        [other] = {1, 2} - {lost}
+        with stage.killed(lost):
+            await asyncio.sleep(1)
+            assert await probe(stage, other, probes.check_node) is None
+
+    run(script, nodes=2, replicas=1)
 
 
 @rules.catches("M16", "an abort ends with its epoch", MAP + "has_move_of", "self.move.staged_at or ", "")
