@@ -26,6 +26,8 @@ class Backlog:
         """Changed keys that become events once they are read again, with the size that their values had."""
         self._missed: dict[bytes, tuple[bytes, int, int]] = {}
         """The standby's reports of versions that have not been read, by key (W10)."""
+        self.being_read: Collection[bytes] = ()
+        """The keys of the reads in flight. Such a read may still find a key that the standby reports as deleted."""
         self._fresh_until: dict[bytes, float] = {}
         self._created: set[bytes] = set()
         """The keys in the backlog that the application takes to be absent."""
@@ -69,7 +71,11 @@ class Backlog:
     def lacking(self, reports: Iterable[tuple[bytes, int, int]]) -> list[tuple[bytes, int, int]]:
         """Return those of a standby's reports that may be newer than what has been read."""
         versions = self._view.versions
-        return [each for each in reports if (each[1] > versions.get(each[0], 0) if each[1] else each[0] in versions)]
+        return [
+            (key, version, size)
+            for key, version, size in reports
+            if (version > versions.get(key, 0) if version else key in versions or key in self.being_read)
+        ]
 
     def add_missed(self, reports: list[tuple[bytes, int, int]]) -> None:
         """Remember a standby's reports for `take_missed`."""

@@ -456,9 +456,11 @@ class WatchReader:
         if self._in_flight is not None:
             self._in_flight.overtaken.update(keys)
         self._enter(ReaderPhase.READING)
+        self.backlog.being_read = set(keys)
         try:
             return await self._rereads.read(keys)
         finally:
+            self.backlog.being_read = ()
             self._enter(ReaderPhase.IDLE)
 
     def _key_to_check(self) -> list[bytes]:

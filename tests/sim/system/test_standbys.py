@@ -102,6 +102,27 @@ def test_a_key_that_was_created_behind_the_first_page_of_a_scan_is_not_reported_
     assert (len(backlog), backlog.next_postponed(9, 9)) == (0, [b"k"])
 
 
+def test_a_delete_does_not_wait_if_it_is_reported_while_the_new_key_is_being_read():
+    async def script(stage, kv):
+        async def read_with_late_reply(keys):
+            items = await read(keys)
+            if any(item.version for item in items):
+                await writer.delete("p/k")
+                await asyncio.sleep(0.06)
+            return items
+
+        async with stage.through(2) as writer, kv.watch(prefix="p/") as watch:
+            assert await watch.next(3.5) is None
+            rereads = watch._reader._rereads
+            read, rereads.read = rereads.read, read_with_late_reply
+            await cut_from_peers(stage, polled(stage))
+            event, _ = await asyncio.gather(watch.next(1), writer.put("p/k", "v"))
+            assert event.value == b"v"
+            assert await watch.next(BOUND_S - 0.06) == (b"p/k", None, 0)
+
+    run(script)
+
+
 def test_changes_do_not_wait_for_the_scan_after_a_failover(monkeypatch):
     monkeypatch.setitem(scripted.ROOMY, "capacity", replace(Capacity(), page_bytes=1))
 
