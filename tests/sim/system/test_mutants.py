@@ -35,7 +35,7 @@ FIRST_SEEDS = {
     "a node keeps a silent connection to a peer": 404,
     "a node trusts its own drifting clock": 1043,
     "a node expires keys by its own clock": 130,
-    "a single node forgets a chosen move (M14)": 4697,
+    "a single node forgets a chosen move (M14)": 9738,
     "an abort needs the new replicas": 514,
     "a voter takes its node list from cluster.toml": 6,
     "forked clients share operation ids": 3,
