@@ -32,6 +32,15 @@ def test_a_late_request_through_an_abandoned_node_changes_nothing():
     assert (via, place.serial, place.is_first) == (2, 5, True)
 
 
+def test_a_challenge_learns_that_its_waiter_is_first():
+    node = QueueNode()
+    node.ask(1)
+    node.ask(2)
+    assert not node.ask(2, serial=0).is_first
+    node.ask(1, serial=2, leaves=True)
+    assert node.ask(2, serial=0).is_first
+
+
 def test_a_dropped_waiter_regains_its_place_and_silent_queues_disappear():
     node = QueueNode()
     ticket = node.ask(1).ticket

@@ -54,7 +54,9 @@ class LockQueues:
                 self._remove(ask.name, [gone], now)
         waiter = self._waiters.get((ask.name, ask.waiter))
         if waiter is not None and ask.serial < waiter.serial:
-            self._send(via, Place(ask.waiter, ask.serial, waiter.ticket, is_first=False))
+            # A challenge has the serial 0. It needs the true place, since the answer to the waiter's poll may be lost.
+            is_first = not ask.serial and self._queues[ask.name][0] is waiter
+            self._send(via, Place(ask.waiter, ask.serial, waiter.ticket, is_first))
         elif ask.leaves:
             if waiter is not None:
                 self._remove(ask.name, [waiter], now)
