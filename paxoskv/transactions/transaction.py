@@ -7,13 +7,10 @@ from typing import Final, NamedTuple
 
 from paxoskv.core import errors
 from paxoskv.core.guard_operations import Receipt, Write
-from paxoskv.core.operations import CONDITION_FAILED, Operation
-from paxoskv.core.rare_branches import RareBranch
-from paxoskv.core.result_table import OUTCOME_BYTES_MAX, VALUE_BYTES_MAX
-from paxoskv.core.retry import VALUE_UNAVAILABLE
+from paxoskv.core.operations import Operation
+from paxoskv.core.result_table import OUTCOME_BYTES_MAX
 from paxoskv.transactions.caller import Caller
 
-_OMITS_ANSWER: Final = RareBranch("failed transaction stores no answer", "results")
 _SPLIT: Final = "split it into smaller ones"
 
 
@@ -94,13 +91,5 @@ class Transaction:
 
     def stored_form(self, outcome: Outcome) -> bytes:
         """Return what the result table keeps of an outcome (X10)."""
-        stored = self.digest + bytes((outcome.status,)) + outcome.value
-        if outcome.status in errors.FAILURES and len(stored) > VALUE_BYTES_MAX:
-            # The answer has the key's whole value, and on a contended key most transactions end this way. A resend
-            # needs to know only that nothing has changed: its client then starts over under a new id (R9, R19). The two
-            # bytes are the status and value of that reply, so a node of any release passes them on.
-            assert not outcome.writes, "(R19) a transaction whose action has failed writes nothing"
-            _OMITS_ANSWER.hit()
-            return self.digest + bytes((VALUE_UNAVAILABLE, CONDITION_FAILED))
         # One byte over the limit has the same effect as the whole value: the table keeps neither.
-        return stored[: OUTCOME_BYTES_MAX + 1]
+        return (self.digest + bytes((outcome.status,)) + outcome.value)[: OUTCOME_BYTES_MAX + 1]

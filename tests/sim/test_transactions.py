@@ -44,15 +44,12 @@ def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
     assert not unreached
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_random_runs_pass_with_outcomes_that_are_not_kept(mode):
-    """Appends make values long enough for R17 and R19. Only Paxos mode limits a table's bytes."""
+def test_random_runs_pass_with_outcomes_that_are_not_kept():
+    """Appends make values long enough for R19. Only Paxos mode limits a table's bytes."""
     changes = ("workload=append", "keys=2", "operations=60", "retryable=1", "results=512", "tiny_limits=true")
     unreached = branch_counts("results")
-    if mode == "raft":
-        del unreached["full result table drops an outcome"]
     for seed in range(RUNS_MAX):
-        configuration = configure(mode, seed, changes=changes)
+        configuration = configure("paxos", seed, changes=changes)
         if unreached and configuration.capacity.retention.table_bytes < 1000:
             assert run.simulate(configuration).failure is None, f"seed {seed}"
             unreached = {name: count for name, count in unreached.items() if branch_counts("results")[name] == count}

@@ -16,7 +16,6 @@ A, B = b"a", b"b"
 BOTH = (incr(A), incr(B))
 ONCE = {"a": b"1", "b": b"1"}
 COMMITTER = "transactions.committer:Committer."
-STORED_FORM = "transactions.transaction:Transaction.stored_form"
 DROP = "core.result_table:ResultTable._drop_outcomes"
 SHORTENS = "self.results[operation_id] = without_value(self.results[operation_id])"
 rules = Rules()
@@ -78,24 +77,21 @@ def test_a_resend_learns_of_the_commit_if_the_outcome_was_too_large_to_store():
     assert world.settle()["a"] == b"1"
 
 
-@catches("R17", "failure_stored_whole", STORED_FORM, "len(stored) > VALUE_BYTES_MAX", "False", 1)
-@catches("R19", "failure_called_success", STORED_FORM, "CONDITION_FAILED", "0", 1)
-@catches("R19", "failure_without_digest", STORED_FORM, "return self.digest + ", "return ", 1)
+@catches("R19", "failure_called_success", DROP, "(self.results[operation_id])", "(Result(COMMITTED, None, 0))", 1)
 @pytest.mark.parametrize("count", [1, 100], ids=["alone", "grouped"])
-def test_a_failed_check_stores_no_long_value_and_still_keeps_a_late_copy_from_succeeding(count):
+def test_a_failed_check_whose_outcome_is_dropped_still_keeps_a_late_copy_from_succeeding(count):
     world = World(a=bytes(1000))
     ids, actions = [world.new_id() for _ in range(count)], (check(A, b"open"), incr(B))
     calls = [world.begin(1, *actions, retry=as_resend(each)) for each in ids]
     world.settle()
     assert {decode_answer(call.result.value).results[0].value for call in calls} == {bytes(1000)}
-    assert len(world.registers[A].table.encode()) < 80 * count
+    assert world.registers[A].table._drop_outcomes(count * OUTCOME_BYTES_MAX, kept_bytes=0)
     world.call(1, put(A, b"open"))
     late = [world.begin(2, *actions, retry=each) for each in ids]
     assert world.settle() == {"a": b"open"}
     assert {(call.status, call.result.value) for call in late} == {(VALUE_UNAVAILABLE, bytes((CONDITION_FAILED,)))}
 
 
-@catches("R19", "success_called_failure", STORED_FORM, "outcome.status in errors.FAILURES and ", "", 1)
 @catches("R19", "id_dropped", DROP, SHORTENS, "del self.results[operation_id]", 1)
 @catches("R19", "status_lost", DROP, "(self.results[operation_id])", "(Result(UNCHANGED, None, 0))", 1)
 @catches("R19", "ids_go_first", "core.result_table:ResultTable.trim_and_encode", "excess > 0", "False", 1)

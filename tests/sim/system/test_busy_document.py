@@ -159,9 +159,10 @@ def test_an_http_transaction_that_has_failed_on_a_long_value_is_repeated_with_th
 
 
 @MODES
-def test_a_python_caller_gets_the_value_of_a_failed_check_although_the_first_answer_is_lost(mode):
+@pytest.mark.parametrize(("size", "commits"), [(1000, 1), (3000, 2)], ids=["stored", "starts over"])
+def test_a_python_caller_gets_the_value_of_a_failed_check_although_the_first_answer_is_lost(mode, size, commits):
     async def script(stage, kv):
-        await kv.put(KEY, edited(0))
+        await kv.put(KEY, bytes(size))
         with stage.cut_off(requests=False):
             commit = asyncio.ensure_future(kv.atomic().check(KEY, version=0).delete(KEY).commit())
             await asyncio.sleep(0.015)
@@ -169,7 +170,29 @@ def test_a_python_caller_gets_the_value_of_a_failed_check_although_the_first_ans
             stage.forget_connections(other=coordinator.host)
         with pytest.raises(paxoskv.ConditionFailed) as caught:
             await commit
-        assert caught.value.value == edited(0)
-        assert sum(count_commits(each) for each in stage.cluster.servers) == 2
+        assert caught.value.value == bytes(size)
+        assert sum(count_commits(each) for each in stage.cluster.servers) == commits
+
+    run(script, mode)
+
+
+@MODES
+def test_failed_checks_of_a_document_leave_a_node_whose_replies_are_late(mode):
+    """The hedge must get the whole answer. A client that has to start over keeps returning to the late node."""
+
+    async def script(stage, kv):
+        async def fail_after(seconds):
+            await asyncio.sleep(seconds)
+            began = stage.now
+            with pytest.raises(paxoskv.ConditionFailed):
+                await kv.atomic().check(KEY, version=0).delete(KEY).commit()
+            return stage.now - began
+
+        await kv.put(KEY, edited(0))
+        for _ in range(30):
+            await fail_after(0)
+        busiest = max(stage.cluster.servers, key=count_commits)
+        stage.world.network.slow[busiest.host.address, stage.here.address] = 0.1
+        assert max(await asyncio.gather(*[fail_after(0.02 * each) for each in range(30)])) < 0.1
 
     run(script, mode)
