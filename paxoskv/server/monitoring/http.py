@@ -78,6 +78,7 @@ class NodeSource:
             current_vitals(context, self._node.peers),
             {each.node: each.problem for each in health.members},
         )
+        voting = context.cluster_map.in_force()
         return asdict(membership) | {
             "cluster": context.config.cluster,
             "mode": context.config.mode,
@@ -90,7 +91,13 @@ class NodeSource:
             ],
             "slots": SLOTS,
             "ranges": [
-                {"start": each.start, "end": end, "old": each.old, "new": each.new, "available": health.serves(each)}
+                {
+                    "start": each.start,
+                    "end": end,
+                    "old": each.old,
+                    "new": each.new,
+                    "available": health.serves(voting.range_of(each.start)),
+                }
                 for each, end in context.cluster_map.spans()
             ],
         }

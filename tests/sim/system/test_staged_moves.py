@@ -1,6 +1,7 @@
 """A new node counts in no quorum before it can vote (M16 in sharding.md)."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from harness.rules import Rules
@@ -15,6 +16,7 @@ from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.move.store import slots_held
 from paxoskv.server.monitoring import probes
+from paxoskv.server.monitoring.http import NodeSource
 from paxoskv.wire import peer
 from paxoskv.wire.members import Abort
 from sim.system.changes import KEPT, admit_without_starting, lose_joiner, read_kept, settled
@@ -94,7 +96,7 @@ def test_a_move_stays_staged_while_its_new_replicas_have_no_majority():
     run(script)
 
 
-def test_a_node_that_serves_its_old_slots_passes_its_probe_while_a_move_is_staged():
+def test_a_node_that_serves_its_old_slots_reports_them_as_available_while_a_move_is_staged():
     async def script(stage, kv):
         new = stage.cluster.add_server()
         file = stage.cluster.write_file({1: stage.server(1), 2: stage.server(2), 3: new}, epoch=2)
@@ -107,6 +109,8 @@ def test_a_node_that_serves_its_old_slots_passes_its_probe_while_a_move_is_stage
         with stage.killed(lost):
             await asyncio.sleep(1)
             assert await probe(stage, other, probes.check_node) is None
+            ranges = NodeSource(stage.server(other).node, storage=Mock()).overview()["ranges"]
+            assert {(each["old"], each["available"]) for each in ranges} == {((other,), True), ((lost,), False)}
 
     run(script, nodes=2, replicas=1)
 
