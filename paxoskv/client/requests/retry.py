@@ -275,9 +275,15 @@ class RetryingRequest:
         self._failover.tried.add(attempt.link)
         if isinstance(error, Unavailable) and attempt.reply[0] >= 0 and not self._router.is_sharded:
             self._mark_slow(attempt.link, now)  # The node is cut off, not just one replica set.
+        if isinstance(error, ValueUnavailable):
+            # This is an answer. A write that now starts over must not return to a node that the answer has overtaken.
+            for other in self._attempts:
+                if other.sent_at < attempt.sent_at and other.was_overtaken_by(attempt):
+                    self._mark_slow(other.link, now)
         if self._first and not self._has_write_failed(attempt, error, now):
             return
         if isinstance(error, ValueUnavailable):
+            self._failover.tried.discard(attempt.link)
             error = Unavailable(f"{attempt.link.address}: the write changed nothing, and its result was not kept")
         if not error.retryable:
             raise error

@@ -177,9 +177,8 @@ def test_a_python_caller_gets_the_value_of_a_failed_check_although_the_first_ans
 
 
 @MODES
-def test_failed_checks_of_a_document_leave_a_node_whose_replies_are_late(mode):
-    """The hedge must get the whole answer. A client that has to start over keeps returning to the late node."""
-
+@pytest.mark.parametrize("size", [1000, 3000], ids=["stored", "starts over"])
+def test_failed_checks_of_a_document_leave_a_node_whose_replies_are_late(mode, size):
     async def script(stage, kv):
         async def fail_after(seconds):
             await asyncio.sleep(seconds)
@@ -188,7 +187,7 @@ def test_failed_checks_of_a_document_leave_a_node_whose_replies_are_late(mode):
                 await kv.atomic().check(KEY, version=0).delete(KEY).commit()
             return stage.now - began
 
-        await kv.put(KEY, edited(0))
+        await kv.put(KEY, bytes(size))
         for _ in range(30):
             await fail_after(0)
         busiest = max(stage.cluster.servers, key=count_commits)
