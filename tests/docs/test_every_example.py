@@ -53,7 +53,8 @@ EXEMPT = [
     ("docs/how-it-works.md", "--+--", "a diagram"),
     ("docs/internals/architecture.md", "-> dispatcher ->", "a diagram"),
     ("docs/internals/locks.md", "--Ask-->", "a diagram"),
-    ("docs/internals/sharding.md", "joint(old, new)", "a diagram"),
+    ("docs/internals/sharding.md", "-> stable(new)", "a diagram"),
+    ("docs/internals/sharding.md", "staged(old)", "a diagram"),
     ("docs/internals/watch.md", "--Hints-->", "a diagram"),
 ]
 

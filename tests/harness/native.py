@@ -87,7 +87,8 @@ def node_in_thread(folder, limits=""):
 
     loop = asyncio.new_event_loop()
     storage, node, server = loop.run_until_complete(start())
-    thread = threading.Thread(target=loop.run_forever)
+    # The pause clock reads its thread's CPU time, so it must start again in the thread that takes over the loop.
+    thread = threading.Thread(target=lambda: (node.context.pauses.start(), loop.run_forever()))
     thread.start()
     try:
         eventually(lambda: node.cluster.has_stored_id)

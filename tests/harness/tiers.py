@@ -27,7 +27,7 @@ QUICK_BUDGET_S = 140
 
 # With the most CPU seconds that a case may take.
 ALWAYS_QUICK = {
-    r"sim/system/test_no_stall.py::(?!.*\[transact-|test_no_feature)": math.inf,
+    r"sim/system/test_no_stall.py::(?!.*\[transact-)(?!test_no_feature)": math.inf,
     r"sim/test_mutants.py::test_the_simulator_catches": 0.2,
     r"sim/test_simulation.py::test_regression_seeds_pass\[paxos-305\]": math.inf,
     r"sim/test_simulation.py::test_regression_seeds_pass\[raft-73318\]": math.inf,
@@ -65,6 +65,7 @@ NOT_SAFETY_CRITICAL = (
     r"check/report/",
     r"check/test_pytest_plugin.py",
     r"sim/system/test_(coordination_guide|hot_transactions|idle_cost|runs|slow_or_dead|watches).py",
+    r"sim/system/test_(busy_document|planned_changes).py",
     r"sim/test_(explore|simulation).py",
 )
 # These count as safety-critical in those files too.
@@ -122,6 +123,7 @@ RELEASE_ONLY = (
     r"docs/test_http_recipes.*idle_watches",
     # Further samples of what CI runs.
     r"sim/system/test_no_stall.py::.*any_node_fails",
+    r"docs/test_recipes_under_faults.*\[(raft|paxos-haproxy|paxos-nginx-lost)",
 )
 # Both modes share this code, so CI runs only one Raft variant in each of these files.
 FRONT_ENDS = (

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 from cli.calling import PROGRAM, program
-from harness.processes import running_cluster, started
+from harness.processes import running_cluster, started, wait_for_nodes
 
 import paxoskv.sync
 from paxoskv.core.address import Address
@@ -318,6 +318,7 @@ def test_a_restart_runs_joined_nodes_in_its_directory_and_names_the_others(tmp_p
         local.start_all()
         local.join(2)
         local.wait_ready(2)
+        wait_for_nodes(local, lambda node: [1, 2] in node["replica_sets"])
         local.kill(1)
     finally:
         local.stop_all()

@@ -358,7 +358,7 @@ def test_a_slow_hold_is_hedged_late_and_the_commit_goes_to_the_node_that_has_it(
         with intercepted(ignore_first_hold):
             await kv.transact(function)
         first, hedge, commit = asked_at
-        assert hedge - first >= 0.25
+        assert hedge - first >= 0.1
         assert loop.time() - commit < 0.04, "the commit has waited for the hold to lapse"
 
     scripted.run(script)

@@ -72,6 +72,8 @@ async def lost_successor(trial: Trial) -> None:
         # One value takes most of a second, so the successor cannot have synced when it is lost.
         trial.limit_bandwidth([successor.host], 1e6)
         await trial.require("the replacement", members.begin_change(kv, Replace(old, successor.peer_address)))
+        # A staged move waits for its joiner in any case (M16), so only a later loss puts the rule to the test.
+        await trial.world.wait_until(lambda: not cluster.map.is_staged, _COMMAND_S_MAX, poll_s=0.002)
         await asyncio.sleep(0.2 * rng.random())
         cluster.lose(successor, cuts_power=rng.random() < 0.5)
         await asyncio.sleep(_WAIT_S)
