@@ -4,11 +4,15 @@ The figures are means over the nodes. Traffic is what a node sends, without TCP/
 segments with data: on loopback, an idle node's frames travel in one each.
 
 With --watchers, it measures three nodes while that many clients each watch a key that does not change.
+
+With --keys, it fills three nodes and follows their CPU time for --minutes. The background passes over a large store
+take many minutes and then rest for hours, so one short sample would say little.
 """
 
 import contextlib
 import re
 import subprocess
+import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -20,10 +24,14 @@ import click
 from bench.clusters import Sharded, running
 from bench.measuring import Figures, command, show
 from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.modes import Leaderless
 from paxoskv.tools.local.launcher import own_python
 
 _SETTLE_S: Final = 15.0
 """Lets the nodes meet, start to vote and store what they have learned of each other."""
+_PERIODS: Final = 10
+"""The number of rows into which --minutes is divided."""
 # Runs in the build that is measured, since its client decides what an idle watch asks of the nodes.
 _WATCHERS: Final = """
 import asyncio, resource, sys
@@ -93,8 +101,30 @@ def _measure_cluster(
     }
 
 
-def measure(quick: bool, watchers: int = 0, against: str | None = None) -> Figures:
-    """Measure one cluster of each size."""
+def _follow_filled_cluster(keys: int, minutes: float) -> Figures:
+    figures: Figures = {}
+    with running(Leaderless()) as system:
+        system.drive(Load(256, 0.2, keys=keys, fill=True, timeout_s=30.0))
+        pids = [node.process.pid for node in system.nodes.values()]
+        first = last = time.monotonic(), sum(map(_cpu_ms, pids))
+        for period in range(1, _PERIODS + 1):
+            time.sleep(60 * minutes / _PERIODS)
+            now = time.monotonic(), sum(map(_cpu_ms, pids))
+            row = figures[f"until minute {minutes * period / _PERIODS:g}"] = {
+                name: {"value": (now[1] - cpu_ms) / (now[0] - began) / len(pids)}
+                for name, (began, cpu_ms) in {"CPU ms per s": last, "since the last write": first}.items()
+            }
+            print(f"{period} of {_PERIODS}: {row['CPU ms per s']['value']:.1f} CPU ms per s", file=sys.stderr)
+            last = now
+    return figures
+
+
+def measure(quick: bool, watchers: int = 0, against: str | None = None, keys: int = 0, minutes: float = 240) -> Figures:
+    """Measure one cluster of each size, or one filled cluster."""
+    if keys:
+        if watchers or against:
+            raise click.UsageError("--keys cannot be combined with --watchers or --against")
+        return _follow_filled_cluster(keys, 0.02 if quick else minutes)
     sizes, settle_s, seconds = ((3,), 1.0, 1.0) if quick else ((3, 9, 24), _SETTLE_S, 20.0)
     # Without -I, the other interpreter could import this checkout.
     builds = {"": tuple(own_python())} | ({", other build": (against, "-I")} if against else {})
@@ -114,4 +144,6 @@ if __name__ == "__main__":
     main = command(__doc__, measure, present)
     click.option("--watchers", type=click.IntRange(0), default=0, help="Number of idle clients with a watch.")(main)
     click.option("--against", metavar="PYTHON", help="Also measure the build that is installed for PYTHON.")(main)
+    click.option("--keys", type=click.IntRange(0), default=0, help="Number of keys to store first.")(main)
+    click.option("--minutes", type=click.FloatRange(0.01), default=240, help="Duration with --keys.")(main)
     main()

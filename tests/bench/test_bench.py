@@ -361,3 +361,9 @@ def test_the_catch_up_benchmark_measures_an_idle_and_a_busy_cluster(tmp_path: Pa
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert [row["keys per s"]["value"] > 0 for row in figures.values()] == [True] * 3
     assert figures["under load"]["client errors"]["value"] == 0
+
+
+def test_the_idle_benchmark_follows_a_filled_cluster(tmp_path: Path) -> None:
+    run("bench.idle", "--quick", "--keys", "500", "--json", str(tmp_path / "figures.json"))
+    *_, last = json.loads((tmp_path / "figures.json").read_text()).values()
+    assert last["since the last write"]["value"] > 0
