@@ -365,7 +365,7 @@ class MapState(Fields, tag=33):
     stale_slots: bytes
     """Little-endian bit set of the slots to purge, or empty."""
     cursor: bytes | None
-    """Keys before this one are synced. None means all keys. Outside a move, see `MapStore.lacks_keys`."""
+    """Keys before this one are synced. None means all keys. Outside a joint move, see `MapStore.lacks_keys`."""
 
 
 class Purged(Fields, tag=34):

@@ -265,6 +265,7 @@ class Node:
             "membership": msgspec.to_builtins(self.members.describe()),
             "last_node_id": context.cluster_map.last_id,
             "replica_sets": [list(nodes) for nodes in self.driver.engine.required_majorities()],
+            "staged_replica_sets": [list(nodes) for nodes in context.cluster_map.staged_replica_sets()],
             "batches": {
                 "turns": driver.runner.batches,
                 "operations_per_turn": round(driver.runner.batched_operations / max(driver.runner.batches, 1), 1),

@@ -131,6 +131,10 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         """Return the distinct replica sets that vote, from before and after any move in progress."""
         return tuple(sorted({nodes for each in self.in_force().ranges for nodes in (each.old, each.new)}))
 
+    def staged_replica_sets(self) -> tuple[tuple[int, ...], ...]:
+        """Return the replica sets that begin to vote once a staged move becomes joint, or none for any other map."""
+        return tuple(sorted({each.new for each in self.ranges if each.new != each.old})) if self.is_staged else ()
+
     def encode(self) -> bytes:
         """Return the map as it is stored and sent."""
         # Nodes compare encoded maps, and release 0.2.0 encodes no routing. Those up to 0.4.0 encode no `staged_at`.
@@ -141,6 +145,11 @@ class ClusterMap(Struct, frozen=True, array_like=True):
     def is_staged(self) -> bool:
         """Whether a move waits for its new nodes to start. Until then, no range's `new` replicas have any effect."""
         return self.move is not None and self.move.staged_at == self.epoch
+
+    @property
+    def is_joint(self) -> bool:
+        """Whether a move is in progress whose new replicas vote and copy their keys."""
+        return self.move is not None and not self.is_staged
 
     @property
     def joint_epoch(self) -> int:

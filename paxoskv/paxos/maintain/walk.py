@@ -75,9 +75,9 @@ class Walk:
         return all([is_quorum(group, [self._context.node, *peers]) for group in self.groups()])
 
     def can_compare(self) -> bool:
-        """Whether enough peers are reachable, outside a move. Pages would make a new replica get its keys twice."""
+        """Whether enough peers are reachable, outside a joint move, whose new replicas would get their keys twice."""
         context, peers = self._context, self.peers()
-        return context.serving and context.placement.map.move is None and bool(peers) and self.is_enough(peers)
+        return context.serving and not context.placement.map.is_joint and bool(peers) and self.is_enough(peers)
 
     def request(self, request: Pages, peers: list[int], on_complete: Callable[[Comparison], None]) -> None:
         """Ask these peers and the local acceptor for a page. Other peers are asked if it is late."""

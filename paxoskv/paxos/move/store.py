@@ -11,7 +11,7 @@ from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.messages import MapState
 
 _SLOT_SET_BYTES: Final = SLOTS // 8
-# Outside a move the cursor is unused, so it stores `lacks_keys` in a form that earlier releases can read.
+# Outside a joint move the cursor is unused, so it stores `lacks_keys` in a form that earlier releases can read.
 _LACKS_KEYS: Final = b"incomplete"
 
 
@@ -61,7 +61,7 @@ class MapStore:
         self.lacks_keys &= any([context.node in each.old and len(each.old) > 1 for each in chosen.ranges])
         context.set_map(chosen)
         encoded = stale.to_bytes(_SLOT_SET_BYTES, "little") if stale else b""
-        cursor = _LACKS_KEYS if self.lacks_keys and chosen.move is None else b""
+        cursor = _LACKS_KEYS if self.lacks_keys and not chosen.is_joint else b""
         self._save(MapState(chosen.epoch, chosen.encode(), encoded, cursor))
         self._update_serving()
 
@@ -72,7 +72,7 @@ class MapStore:
 
     def finish_catch_up(self) -> None:
         """Record that anti-entropy has supplied the keys that the node lacked."""
-        assert self._context.placement.map.move is None
+        assert not self._context.placement.map.is_joint
         self.lacks_keys = False
         self.save_cursor(b"")
 
@@ -89,7 +89,7 @@ class MapStore:
         """Install a state found in storage."""
         self.durable = state
         self._context.set_map(ClusterMap.decode(state.map))
-        if self._context.placement.map.move is None:
+        if not self._context.placement.map.is_joint:
             self.lacks_keys = state.cursor == _LACKS_KEYS
         self._update_serving()
 

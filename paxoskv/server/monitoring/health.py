@@ -119,6 +119,8 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
         spare, summary = -1, f"not safe to stop {stopped}: the certificate files would keep {name_nodes(stranded)} out"
     elif spare >= 0 and view.lacks_leader:
         spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
+    elif spare >= 0 and _would_stall_staged_move(view, working - indirect, nodes):
+        spare, summary = -1, f"not safe to stop {stopped}: the move in progress is about to need more votes"
     elif spare >= 0:
         summary = f"safe to stop {stopped}: the cluster then {_describe_margin(after, working - indirect, spare)}"
     elif outdated:
@@ -134,6 +136,16 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     else:
         summary = f"not safe to stop {stopped}: too few working copies of some keys would remain"
     return StopCheck(sorted(nodes), spare >= 0, spare, summary)
+
+
+def _would_stall_staged_move(view: View, working: set[int], stopped: Collection[int]) -> bool:
+    """Whether a quorum would be missing if a staged move became joint between the check and the stop (M16).
+
+    The other new nodes count as working, because the move becomes joint only once they can vote.
+    """
+    staged = view.staged_replica_sets
+    new = {node for nodes in staged for node in nodes}.difference(stopped, *view.replica_sets)
+    return bool(staged) and spare_nodes(working | new, staged) < 0
 
 
 def _find_outdated(view: View) -> set[int]:

@@ -64,4 +64,5 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
         lacks_leader=context.config.mode == "raft" and not leader,
         places={member.id: Place.of(peer_address_of(member), member.zone) for member in current.members},
         last_node_id=current.last_id,
+        staged_replica_sets=current.staged_replica_sets(),
     )

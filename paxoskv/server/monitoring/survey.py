@@ -176,6 +176,7 @@ def view_of(statuses: Sequence[Status]) -> View:
         last_node_id=max(
             [0, *addresses, *[each.get("last_node_id", 0) for each in answers if not each.get("refusal")]]
         ),
+        staged_replica_sets=newest.get("staged_replica_sets", ()),
     )
 
 

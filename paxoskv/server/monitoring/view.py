@@ -107,6 +107,8 @@ class View(Struct, frozen=True):
     """Where the members run, as far as that is known."""
     last_node_id: int = 0
     """The highest node id that the cluster is known to have used."""
+    staged_replica_sets: Sequence[Sequence[int]] = ()
+    """The replica sets that a staged move adds to `replica_sets` by itself, as soon as its new nodes can vote."""
 
     def lagging(self) -> set[int]:
         """Return the working members that may lack acknowledged writes, by their own report or that of a peer."""

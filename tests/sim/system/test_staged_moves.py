@@ -16,10 +16,13 @@ from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.move.store import slots_held
 from paxoskv.server.monitoring import probes
+from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.http import NodeSource
+from paxoskv.server.monitoring.own_view import own_view
+from paxoskv.server.monitoring.survey import view_of
 from paxoskv.wire import peer
 from paxoskv.wire.members import Abort
-from sim.system.changes import KEPT, admit_without_starting, lose_joiner, read_kept, settled
+from sim.system.changes import KEPT, admit_without_starting, lose_joiner, read_kept, settled, write_kept
 from sim.system.faults import probe
 from sim.system.scripted import run
 from sim.system.test_planned_changes import prompt_writes, slow_starts
@@ -65,6 +68,36 @@ def test_a_cluster_tolerates_a_failure_however_long_its_new_node_takes_to_start(
         await settled(kv, 1, 2, 4)
 
     run(script)
+
+
+@rules.catches("M16", "repair waits", "paxos.maintain.walk:Walk.can_compare", "map.is_joint", "map.move")
+def test_a_replica_catches_up_while_a_move_waits_for_its_new_node():
+    async def script(stage, kv):
+        await lose_joiner(stage)
+        with stage.killed(3):
+            await write_kept(kv)
+            # Restarts empty the handoff queues, so only a comparison can find the missed writes.
+            await stage.restart(1)
+            await stage.restart(2)
+        await check_stays_staged(stage, 10)
+        assert stage.server(3).node.driver.engine.records.resident.keys() >= KEPT.keys()
+        assert check_stop(view_of(await kv.status(timeout=1)), [1]).safe
+
+    run(script)
+
+
+@rules.catches("M16", "only present quorums count", MAP + "staged_replica_sets", "if self.is_staged", "if False")
+def test_it_is_not_safe_to_stop_a_node_that_a_staged_move_is_about_to_need():
+    async def script(stage, kv):
+        await admit_without_starting(stage)
+        await check_stays_staged(stage)
+        node = stage.server(1).node
+        for view in (view_of(await kv.status(timeout=1)), own_view(node.context, node.peers, node.driver)):
+            verdict = check_stop(view, [2])
+            assert not verdict.safe
+            assert "move" in verdict.summary
+
+    run(script, nodes=1)
 
 
 @rules.catches("M16", "one member's links are enough", ACTIVATE, "context.now < self._links_due", "False")
