@@ -60,7 +60,7 @@ class Storage(Protocol):
 
     @property
     def changing_s(self) -> float:
-        """The age in seconds of the oldest write in flight, or 0.0 if there is none."""
+        """The age in seconds of the oldest write in flight, or of overdue work that holds up writes. Otherwise 0.0."""
         ...
 
     def append(self, sequence: int, row: bytes) -> None:

@@ -15,7 +15,7 @@ from paxoskv.backup.survivor import open_copy
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import errors, rereading, scrub
-from paxoskv.storage.database import schema
+from paxoskv.storage.database import schema, write_queue
 from paxoskv.storage.directory import datafile, integrity
 from paxoskv.storage.journal import journal
 
@@ -304,3 +304,15 @@ async def test_salvage_finds_hidden_keys_and_distrusts_all_after_a_lost_write(sq
     async with open_copy(sqlite_kit.folder, tmp_path / "scratch", True, print) as survivor:
         assert survivor.storage.record_count == len(KEYS) + 1
         assert survivor.damage.has_unnamed_records == (fault is lose_write)
+
+
+async def test_a_disk_that_hangs_in_a_step_is_reported(sqlite_kit, monkeypatch):
+    """The write with which an idle node probes its disk waits behind that step."""
+    monkeypatch.setattr(write_queue, "STEP_S_MAX", 0.0)
+    storage = await filled(sqlite_kit)
+    storage.stall(True)
+    work = asyncio.gather(storage.scrub(no_pause), storage.save_metadata({"probe": "1"}))
+    await eventually_async(lambda: storage.changing_s, interval_s=0.001)
+    storage.stall(False)
+    await work
+    assert storage.changing_s == 0

@@ -48,7 +48,7 @@ class Compaction:
             await self._maintenance.shrink_journal_now()
             await self._check_free_space()
             # A priority job is not retried, so it cannot hold up the queue on a full disk.
-            await self._queue.submit(self._rebuild, first=True)
+            await self._queue.submit(self._rebuild, first=True, is_long=True)
         except (sqlite3.Error, OSError) as error:
             raise OutOfLimits(f"compaction stopped ({error}); no data was lost") from error
         return before, await asyncio.to_thread(self._measure_files)

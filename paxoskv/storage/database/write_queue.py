@@ -5,6 +5,7 @@ releases the GIL and must reacquire it from the event loop's thread.
 """
 
 import asyncio
+import math
 import sqlite3
 import time
 from collections import deque
@@ -21,6 +22,9 @@ from paxoskv.storage.health import Health
 CHECKPOINT_FRAMES = 1000
 """Approximate WAL size in pages (4 MiB) that triggers a checkpoint. Larger checkpoints write less in total, but their
 fsync delays concurrent journal commits for longer."""
+STEP_S_MAX = 5.0
+"""The time that a step of the scrub, or a WAL checkpoint, may take on a slow disk. Any more counts as a hung write,
+because the writes that would show the hang wait behind that step."""
 # Bounds on WAL frames per row. A row dirties an index page and a table page, but adjacent rows share pages.
 _ROW_FRAMES_MAX = 2.0
 _ROW_FRAMES_MIN = 0.25
@@ -34,6 +38,8 @@ class _Job:
     done: "asyncio.Future[None]"
     first: bool
     """A priority job overtakes the others, runs while they wait for space, and is not retried."""
+    is_long: bool
+    """Whether its duration grows with the store, so that STEP_S_MAX does not apply."""
 
 
 class WriteQueue:
@@ -59,16 +65,18 @@ class WriteQueue:
         self._is_blocked = False
         """Whether ordinary jobs are waiting for the retry timer."""
         self._began: float | None = None
+        self._overdue_at = math.inf
+        """When the running step exceeds STEP_S_MAX."""
         self._finishing = False
         self._drained = asyncio.Event()
         """Set when the queue has finished or failed."""
 
     @property
     def changing_s(self) -> float:
-        """The age in seconds of the statement in flight, or 0.0 if there is none."""
-        return 0.0 if self._began is None else time.monotonic() - self._began
+        """The age in seconds of the statement in flight. Without one, the time by which the running step is overdue."""
+        return max(time.monotonic() - (self._overdue_at if self._began is None else self._began), 0.0)
 
-    async def submit(self, step: Callable[[], Awaitable[None]], *, first: bool = False) -> None:
+    async def submit(self, step: Callable[[], Awaitable[None]], *, first: bool = False, is_long: bool = False) -> None:
         """Queue `step` and wait until it has run. Raises StorageError if the storage has failed or is closing.
 
         With `first`, the step has priority, is accepted while closing, and raises transient errors without a retry.
@@ -77,7 +85,7 @@ class WriteQueue:
             raise StorageError("the storage is closed")
         if self._health.failed is not None:
             raise self._health.refusal()
-        job = _Job(step, self._loop.create_future(), first)
+        job = _Job(step, self._loop.create_future(), first, is_long)
         if first:
             self._jobs.appendleft(job)
         else:
@@ -147,6 +155,7 @@ class WriteQueue:
     async def _work(self) -> None:
         job = self._jobs.popleft()
         if not job.done.done():
+            self._overdue_at = math.inf if job.is_long else time.monotonic() + STEP_S_MAX
             try:
                 await job.step()
             except Exception as error:
@@ -173,7 +182,7 @@ class WriteQueue:
                         job.done.set_result(None)
                     else:
                         job.done.set_exception(self._health.refusal())
-        self._working = None
+        self._working, self._overdue_at = None, math.inf
         self._start_next()
 
     def _retry(self) -> None:
