@@ -50,7 +50,11 @@ async def confirm(
             await (connections[0].call(probe) if connections else asyncio.to_thread(probe))
         except OSError as cause:
             raise errors.read_failed(path, cause.strerror) from cause
-        raise
+    # The device may have recovered just before the probe, so the verdict needs a bad read after it too.
+    for connection in connections:
+        await connection.empty_cache()
+    await attempt()
+    raise errors.read_failed(path, "reads give varying results")
 
 
 def read_uncached(path: Path, offset: int, size: int) -> bytes:

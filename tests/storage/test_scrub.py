@@ -316,3 +316,16 @@ async def test_a_disk_that_hangs_in_a_step_is_reported(sqlite_kit, monkeypatch):
     storage.stall(False)
     await work
     assert storage.changing_s == 0
+
+
+async def test_a_device_that_recovers_just_before_it_is_probed_is_not_called_damaged(sqlite_kit, monkeypatch):
+    """Where each read takes a long timeout to fail, an outage is as likely to end there as during any other read."""
+
+    def recover(*_):
+        overwrite(sqlite_kit, 0, sqlite_kit.images[1])
+
+    storage = await filled(sqlite_kit)
+    misdirect_write(sqlite_kit)  # SQLite reports this as it does EIO.
+    monkeypatch.setattr(rereading, "_read", recover)
+    with pytest.raises(errors.ReadFailed):
+        await storage.load([KEY])
