@@ -329,3 +329,34 @@ async def test_a_device_that_recovers_just_before_it_is_probed_is_not_called_dam
     monkeypatch.setattr(rereading, "_read", recover)
     with pytest.raises(errors.ReadFailed):
         await storage.load([KEY])
+
+
+@pytest.mark.parametrize("checked_bytes", [0, 1 << 30])
+async def test_an_incomplete_copy_with_a_complete_wal_is_refused_without_a_verdict(
+    sqlite_kit, monkeypatch, checked_bytes
+):
+    """SQLite then takes the length from the WAL, and reads the missing pages as zeros."""
+    monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", checked_bytes)
+    storage = await filled(sqlite_kit)
+    await storage.save_metadata({"name": "value"})
+    await sqlite_kit.crash(storage)
+    path = sqlite_kit.folder / datafile.FILE
+    whole = path.read_bytes()
+    os.truncate(path, len(whole) - 4 * PAGE)
+    with pytest.raises(StorageError) as refused:
+        await sqlite_kit.open()
+    assert refused.type is StorageError
+    path.write_bytes(whole)
+    await (await sqlite_kit.open()).scrub(no_pause)
+
+
+async def test_an_interrupted_wal_checkpoint_does_not_look_like_an_incomplete_copy(sqlite_kit):
+    """It writes the header, with the new length, before the new pages."""
+    storage = await filled(sqlite_kit)
+    await storage.write_records([(b"long", bytes(20 * PAGE))])
+    await storage._checkpointer.run("PRAGMA wal_checkpoint(PASSIVE)")
+    await sqlite_kit.crash(storage)
+    path = sqlite_kit.folder / datafile.FILE
+    os.truncate(path, len(sqlite_kit.images[1]))
+    assert not integrity.lacks_pages(path)
+    await (await sqlite_kit.open()).scrub(no_pause)

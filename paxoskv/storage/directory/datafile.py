@@ -17,11 +17,12 @@ from typing import Any, Final
 
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import ConfigurationError
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
 from paxoskv.storage.database import schema
 from paxoskv.storage.database.schema import PAGE_BYTES, uri
 from paxoskv.storage.directory import formats, integrity, lost_votes
-from paxoskv.storage.errors import damaged, refusal_of_error
+from paxoskv.storage.errors import Unopenable, damaged, refusal_of_error
 from paxoskv.storage.errors import refusal as refusal
 from paxoskv.storage.journal import journal
 from paxoskv.storage.journal.journal import Journal
@@ -71,7 +72,13 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
         raise refusal(path, "is empty, so its contents were lost")
     _check_permissions(path)
     integrity.read_header_format(path)
-    return integrity.check_content(path, found.st_size, identity)
+    if not integrity.lacks_pages(path):
+        return integrity.check_content(path, found.st_size, identity)
+    # Check it in full at any size. A later read would find the same pages missing, and mark the directory.
+    try:
+        return integrity.check_content(path, 0, identity)
+    except Damaged as error:
+        raise Unopenable(str(error)) from error
 
 
 def _check_free_space(path: Path) -> None:

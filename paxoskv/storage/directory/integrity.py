@@ -54,6 +54,25 @@ def read_header_format(path: Path) -> int:
     return version
 
 
+def lacks_pages(path: Path) -> bool:
+    """Whether the file ends before pages that its header counts and its WAL does not hold, like an unfinished copy.
+
+    With a WAL, SQLite does not notice this, and reads the missing pages as zeros. Raises StorageError.
+    """
+    wal = path.with_name(path.name + "-wal")
+    try:
+        with path.open("rb") as file:
+            counted = int.from_bytes(file.read(32)[28:], "big")
+        missing = range(path.stat().st_size // schema.PAGE_BYTES + 1, counted + 1)
+        if missing and walfile.size(wal) and (log := walfile.read_log(wal)) is not None:
+            # An interrupted WAL checkpoint has also written the header before the last pages.
+            logged = log.pages()
+            return any(page not in logged for page in missing)
+    except OSError as error:
+        raise refusal_of_error(path, error) from error
+    return bool(missing)
+
+
 def _check_format(path: Path, version: int) -> None:
     if version > formats.current():
         raise NeedsNewerRelease(

@@ -10,6 +10,7 @@ that is missing, truncated, corrupt or another database's. `integrity` uses thre
 Corruption of the very last commit cannot be detected without a current index.
 """
 
+import os
 import struct
 from dataclasses import dataclass
 from pathlib import Path
@@ -51,6 +52,19 @@ class Log:
                 is_whole = offset % _SECTOR_BYTES <= _SECTOR_BYTES - _FRAME.size
                 found += is_whole and salt == self.salt and pages_after_commit > 0
                 offset += step
+        return found
+
+    def pages(self) -> set[int]:
+        """Return the numbers of the pages that have a frame with the current salt."""
+        found = set()
+        with self.path.open("rb", buffering=0) as file:
+            file.seek(HEADER_BYTES)
+            while len(header := file.read(_FRAME.size)) == _FRAME.size:
+                page, _, salt = _FRAME.unpack(header)
+                if salt != self.salt:
+                    break
+                found.add(page)
+                file.seek(FRAME_HEADER_BYTES - _FRAME.size + self.page_bytes, os.SEEK_CUR)
         return found
 
 
