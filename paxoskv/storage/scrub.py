@@ -1,4 +1,4 @@
-"""Verifies everything that a restart or a read would rely on, in short steps.
+"""Verifies the stored data that a restart or a read would rely on, in short steps.
 
 A pass reads the metadata, the live journal records, every row through the index, and every index entry through the
 table. The rows must also add up to their `totals`.
