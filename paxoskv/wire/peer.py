@@ -115,6 +115,14 @@ class Start(Extensible, frozen=True):
     """The number of commits on the disk at startup."""
 
 
+class Predecessor(Extensible, frozen=True):
+    """An earlier process of a peer, with these fields of its last `Sighting`."""
+
+    nonce: int
+    commits: int
+    incarnation: Number = 0
+
+
 class Sighting(Extensible, frozen=True):
     """The last process of a peer that a node has accepted. See `server.peers.evidence`."""
 
@@ -138,8 +146,8 @@ class Sighting(Extensible, frozen=True):
     term: Number = 0
     match: Number = 0
     """If the sender is the Raft leader of `term`: the last index that the peer has acknowledged to it."""
-    predecessors: Annotated[tuple[tuple[int, int], ...], Meta(max_length=STARTS_MAX)] = ()
-    """The nonce and the reported commits of the processes that were accepted before, oldest first."""
+    predecessors: Annotated[tuple[Predecessor, ...], Meta(max_length=STARTS_MAX)] = ()
+    """The processes that were accepted before, oldest first."""
 
 
 class PeerHello(Extensible, frozen=True):

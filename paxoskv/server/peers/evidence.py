@@ -97,12 +97,12 @@ def find_loss_after_displacement(current: Start, commits: int, seen: Sighting) -
 
     It is either the original, or has resumed from a memory snapshot. The other's commits do not tell which.
     """
-    # Release 0.4.0 lists no predecessors, and a full list may have dropped this one. The other's start must then serve,
-    # since a snapshot that keeps running can lose writes. A complete list without this process is a copied witness's.
-    # Each accepted process has a higher incarnation, so even a full list reaches back as many as it has entries.
-    listed = len(seen.predecessors)
-    is_complete = 0 < listed < STARTS_MAX or seen.incarnation - current.incarnation <= listed
-    reported = dict(seen.predecessors).get(current.nonce, 0 if is_complete else seen.start_commits)
+    # The list may begin after this process: release 0.4.0 keeps none, and a full one drops its oldest. The other's
+    # start must then serve, since a snapshot that keeps running can lose writes. A list that reaches back to this
+    # incarnation and lacks this process is a copied witness's.
+    is_complete = any([0 < each.incarnation <= current.incarnation for each in seen.predecessors])
+    unlisted = 0 if is_complete or seen.incarnation <= current.incarnation else seen.start_commits
+    reported = {each.nonce: each.commits for each in seen.predecessors}.get(current.nonce, unlisted)
     return f"its disk had {reported} commits and has {commits} now" if commits < reported else ""
 
 

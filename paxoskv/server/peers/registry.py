@@ -189,7 +189,8 @@ class PeerRegistry:
             )
             if seen is not None:
                 self._previous_nonces[number] = seen.nonce
-                new = replace(new, predecessors=(*seen.predecessors, (seen.nonce, seen.commits))[-peer.STARTS_MAX :])
+                last = peer.Predecessor(seen.nonce, seen.commits, seen.incarnation)
+                new = replace(new, predecessors=(*seen.predecessors, last)[-peer.STARTS_MAX :])
             self.sightings[number] = new
         self.incarnations[number] = hello.incarnation
         return is_new_disk, is_new

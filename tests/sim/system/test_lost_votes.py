@@ -726,8 +726,8 @@ def test_a_copied_witness_with_a_full_list_of_predecessors_does_not_condemn_an_o
     async def script(stage, _):
         await write(stage, "v")
         hello = stage.server(1).node.peers.hello_for(3)
-        earlier = tuple((nonce, 0) for nonce in range(peer.STARTS_MAX))
-        copy = peer.Sighting(hello.sighting.disk, 3, -1, 1000, 1000, predecessors=earlier)
+        earlier = tuple(peer.Predecessor(number, 0, number) for number in range(1, peer.STARTS_MAX + 1))
+        copy = peer.Sighting(hello.sighting.disk, 2 * peer.STARTS_MAX, -1, 1000, 1000, predecessors=earlier)
         await send_hello(stage, 3, structs.replace(hello, sighting=copy))
         await assert_healthy(stage, b"v")
 
@@ -750,7 +750,9 @@ def test_a_memory_snapshot_is_exposed_even_if_the_node_was_restarted_after_it():
     run(resumed_after_restart)
 
 
-@pytest.mark.parametrize("restarts", [1, peer.STARTS_MAX + 1], ids=["release 0.4.0", "many restarts"])
+@pytest.mark.parametrize(
+    "restarts", [1, 2, peer.STARTS_MAX + 1], ids=["release 0.4.0", "upgraded since", "many restarts"]
+)
 def test_a_memory_snapshot_is_exposed_by_a_witness_that_does_not_list_its_process(restarts):
     async def script(stage, _):
         stage.server(3).drive.is_restored = True
@@ -759,8 +761,8 @@ def test_a_memory_snapshot_is_exposed_by_a_witness_that_does_not_list_its_proces
         registry.record_heartbeat(3, commits, votes=True, founder=True)
         for later in range(2, 2 + restarts):
             registry.record_hello(structs.replace(hello, incarnation=later, process_nonce=later, commits=commits))
-        if restarts == 1:
-            registry.sightings[3] = structs.replace(registry.sightings[3], predecessors=())
+            if later == 2 and restarts <= 2:  # The witness ran release 0.4.0 at this restart.
+                registry.sightings[3] = structs.replace(registry.sightings[3], predecessors=())
         await until_only_marked(stage, 3)
 
     run(script)
