@@ -1,7 +1,6 @@
 """The peer port: incoming connections, on which this node receives."""
 
 import asyncio
-import math
 from typing import Final, cast
 
 from msgspec.structs import replace
@@ -28,8 +27,6 @@ _PARTIAL_FRAME_S: Final = 0.005
 _RECEIPT_S: Final = 0.1
 # How often a handshake that waits for its predecessor to end is checked again.
 _SUCCESSION_POLL_S: Final = 0.01
-# A predecessor's heartbeat that arrives this long after a successor's handshake was hardly sent before it.
-_OVERLAP_S: Final = 0.5
 
 
 class PeerListener:
@@ -147,9 +144,9 @@ class PeerConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         """The handshake's timeout, and later the end of the interval after a receipt."""
         self._wants_receipts = False
-        self.heartbeat_at = -math.inf
-        self._held_since: float | None = None
-        """When the handshake began to wait for the end of the sender's predecessor."""
+        self._has_heartbeat = False
+        self._is_held = False
+        """Whether the handshake has had to wait for the end of the sender's predecessor."""
         self._received_bytes = self._reported_bytes = 0
 
     def is_from(self, node: int, incarnation: int | None = None) -> bool:
@@ -177,7 +174,7 @@ class PeerConnection(asyncio.Protocol):
             self._host.on_data(self._hello.node)
         self._received_bytes += len(data)
         try:
-            if self._hello is None and self._held_since is None:
+            if self._hello is None and not self._is_held:
                 fields, data = self._first_frame.feed(data)
                 if fields:
                     self._handshake(peer.parse_hello(fields)[1])
@@ -232,8 +229,7 @@ class PeerConnection(asyncio.Protocol):
         try:
             self._host.check_hello(hello)
         except peer.PredecessorRuns:
-            if not self._hold(hello):
-                raise
+            self._hold(hello)
             return
         self._hello, self._wants_receipts = hello, peer.RECEIPTS in hello.capabilities
         self._listener.clear_pending(self)
@@ -246,21 +242,18 @@ class PeerConnection(asyncio.Protocol):
             self._checked_frames = CheckedFrameBuffer(self._context.config.limits.frame_bytes_max)
         self._host.on_accepted(hello)
 
-    def _hold(self, hello: peer.PeerHello) -> bool:
-        """Delay a handshake until the predecessor has ended. Return False once it has shown that it runs.
+    def _hold(self, hello: peer.PeerHello) -> None:
+        """Delay a handshake until the predecessor has ended, or has shown that it runs.
 
         A power cut closes no connection. The rebooted machine resets one as soon as it receives anything on it.
         """
         predecessor = self._listener.heartbeat_source(hello.node)
         assert predecessor is not None
-        if self._held_since is None:
-            self._held_since = self._context.now()
+        if not self._is_held:
+            self._is_held = True
             # Every release ignores a repeated handshake.
             predecessor._write(peer.pack_hello(self._host.hello()))
-        elif predecessor.heartbeat_at > self._held_since + _OVERLAP_S:
-            return False
         self._context.loop.call_later(_SUCCESSION_POLL_S, self._resume_handshake, hello)
-        return True
 
     def _resume_handshake(self, hello: peer.PeerHello) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -276,9 +269,9 @@ class PeerConnection(asyncio.Protocol):
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
                 self._host.on_heartbeat(hello, self._confirm_commits(frame))
-                if self.heartbeat_at == -math.inf:  # Until now, either side could still refuse the other.
+                if not self._has_heartbeat:  # Until now, either side could still refuse the other.
+                    self._has_heartbeat = True
                     self._listener.forget_refusals(hello.node, self._remote_host)
-                self.heartbeat_at = self._context.now()
                 self._listener.record_heartbeat(hello.node, self)
             elif isinstance(frame, Notes):
                 self._host.on_notes(hello.node, frame)

@@ -36,6 +36,8 @@ from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery
 _STORE_SIGHTINGS_S: Final = 1.0
 # A connected process that has sent no heartbeat for this long is no longer presumed to run.
 _RUNNING_S: Final = 2.0
+# A predecessor's heartbeat that arrives this long after a successor's handshake was hardly sent before it.
+_OVERLAP_S: Final = 0.5
 _SWEEP_S: Final = 1.0
 
 
@@ -71,6 +73,8 @@ class Peers:
         """Whether a link or the map has changed since the members' capabilities were compared."""
         self._heard_at: dict[int, float] = {}
         """When each peer's accepted process last sent a handshake or heartbeat."""
+        self._waiting_since: dict[int, dict[int, float]] = {}
+        """By node and nonce: when a process first had to wait for the end of the accepted one."""
         self._accepted_by: set[int] = set()
         """The peers that have accepted this process."""
         self._sightings_due = asyncio.Event()
@@ -294,11 +298,28 @@ class Peers:
         except peer.WrongDisk:
             self._sightings_due.set()
             raise
-        if self.registry.is_successor(hello) and self._sends_heartbeats(hello.node):
-            raise peer.PredecessorRuns(
-                f"node {hello.node} is started twice: its process of incarnation {self.incarnation_of(hello.node)} "
-                "still sends heartbeats. See docs/guides/troubleshoot.md"
-            )
+        if self.registry.is_successor(hello):
+            self._check_succession(hello)
+
+    def _check_succession(self, hello: peer.PeerHello) -> None:
+        """Raise PredecessorRuns if the accepted process may still run, and ProtocolError if it runs beside this one.
+
+        A restart need only wait for the old connection to close. A process that has run beside its predecessor is a
+        copy, and must wait for silence, or it would succeed whenever the original has to reconnect.
+        """
+        node, now = hello.node, self._context.now()
+        reason = (
+            f"node {node} is started twice: its process of incarnation {self.incarnation_of(node)} "
+            "still sends heartbeats. See docs/guides/troubleshoot.md"
+        )
+        since = self._waiting_since.get(node, {}).get(hello.process_nonce, now)
+        heard_at = self._heard_at.get(node, -math.inf)
+        is_heard = now < heard_at + _RUNNING_S or (node in self.links and self.links[node].up)
+        if heard_at > since + _OVERLAP_S and is_heard:
+            raise ProtocolError(reason)
+        if self._sends_heartbeats(node):
+            self._waiting_since.setdefault(node, {})[hello.process_nonce] = since
+            raise peer.PredecessorRuns(reason)
 
     def _sends_heartbeats(self, node: int) -> bool:
         # The link counts checks instead of seconds, so it stays up through a pause of this node.
@@ -460,6 +481,7 @@ class Peers:
         link = self.links[hello.node]
         if is_new_incarnation:
             link.record_restart(hello.incarnation)
+            self._waiting_since.pop(hello.node, None)
             self._sightings_due.set()
             self._quarantine.discard_messages(hello.node)
             self._driver.discard_messages(hello.node)

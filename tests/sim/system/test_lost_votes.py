@@ -629,6 +629,25 @@ def test_no_successor_is_accepted_while_its_predecessor_sends_heartbeats(mode):
     run(copy_beside_original, mode)
 
 
+def test_a_refused_copy_does_not_succeed_while_the_original_reconnects():
+    async def script(stage, _):
+        await write(stage, "v")
+        twin = start_copy(stage, 3, stage.server(3).drive.take_image())
+        await stage.until_logged(twin, "node 3 is started twice")
+        peers = stage.server(1).node.peers
+        hello = twin.node.peers.hello_for(1)
+        with stage.paused(3):
+            peers.listener.disconnect(3)  # As after a damaged frame.
+            await asyncio.sleep(0.01)
+            assert (await send_hello(stage, 1, hello))[0] == peer.GOODBYE
+        await asyncio.sleep(3)
+        assert peers.incarnation_of(3) == 1
+        stage.server(3).kill()
+        await stage.until(lambda: peers.incarnation_of(3) == 2, 5)
+
+    run(script)
+
+
 async def quick_reboot(stage, _):
     for cuts_power in (False, True):
         stage.server(3).kill(cuts_power)
