@@ -157,6 +157,15 @@ def test_an_http_long_poll_outlasts_pauses_and_ends_when_its_node_is_cut_off(mod
     run(script, mode)
 
 
+def test_an_http_long_poll_that_reaches_a_node_just_after_it_was_cut_off_ends_within_its_timeout():
+    async def script(stage, kv):
+        await enable_api(stage)
+        await cut_from_peers(stage, stage.server(1))
+        assert (await asyncio.wait_for(call(stage, 1, "GET kv/k?changed_from=0&timeout=0.4"), 0.5))[0] == 503
+
+    run(script)
+
+
 def test_a_node_ends_its_polls_when_it_loses_its_links_to_a_majority():
     async def script(stage, kv):
         async with stage.through(1) as alone, alone.watch("k") as watch:
