@@ -58,13 +58,11 @@ class Routes:
         wait_s = request.seconds("wait", schema.WAIT_S_DEFAULT)
         if seen is None and "wait" in request.query:
             raise errors.BadRequest("wait needs changed_from, the version that you have")
-        result = await self._run(request, Operation(GET, request.key))
-        if result.version == seen:
-            del result  # Each waiting client would hold a copy of the value.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._watches.wait_for_change(request.session, request.key, seen)
+        if seen is None:
             result = await self._run(request, Operation(GET, request.key))
+        else:
+            async with self._watches.long_poll():
+                result = await self._read_after_change(request, seen, wait_s)
         version, headers = result.version, version_headers(result.version)
         if not isinstance(result.value, bytes):
             raise _failure(Result(ABSENT, None, 0))
@@ -75,6 +73,16 @@ class Routes:
         if not preconditions.allows(version):
             return respond(304, headers)
         return self._admit(respond(200, headers, result.value))
+
+    async def _read_after_change(self, request: Request, seen: int, wait_s: float) -> Result:
+        result = await self._run(request, Operation(GET, request.key))
+        if result.version != seen:
+            return result
+        del result  # Each waiting client would hold a copy of the value.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._watches.wait_for_change(request.session, request.key, seen)
+        return await self._run(request, Operation(GET, request.key))
 
     async def put(self, request: Request) -> web.Response:
         """Set a key. Only its condition tells whether that has created the key."""

@@ -1,7 +1,8 @@
 """Serves the watch call: connects clients' long polls to the node's `core.watch.hub.Hub`."""
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+from collections.abc import AsyncIterator, Callable
 from typing import Final, cast
 
 from paxoskv.core import errors
@@ -48,11 +49,11 @@ class Watches:
         self._bookmarks: dict[_Name, tuple[bytes, int]] = {}
         """The cursors and unread slots of forgotten watches, oldest first. A plain poll does not bring its own."""
         self._polling: dict[Watch, None] = {}
-        self._lone_polls: dict[Watch, None] = {}
-        """Those of `_polling` that HTTP requests wait for. Only this node can tell them that it is cut off (W12)."""
+        self._long_polls: dict[asyncio.Timeout, None] = {}
+        """Each ends one HTTP long poll. Those have no standby, so only this node can say that it is cut off (W12)."""
         self._standbys = 0
         """How many of the idle and polling watches are standbys."""
-        self._quorum_check = QuorumCheck(self, context.config.mode, on_lost=lambda: _send_away(self._lone_polls))
+        self._quorum_check = QuorumCheck(self, context.config.mode, on_lost=self._end_long_polls)
         self._reached: tuple[int, ...] = ()
         """The peers that were up at the last tick."""
         self._is_ticking = False
@@ -64,18 +65,36 @@ class Watches:
         """The number of open watches, without standbys."""
         return len(self._polling) + len(self._idle) - self._standbys
 
+    @contextlib.asynccontextmanager
+    async def long_poll(self) -> AsyncIterator[None]:
+        """Cancel the block, and raise Unavailable, once this node seems to have lost its quorum. It must only read."""
+        self._start_ticking()
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._long_polls[limit] = None
+                try:
+                    yield
+                finally:
+                    self._long_polls.pop(limit, None)
+        except TimeoutError:
+            raise error_of(NO_QUORUM) from None
+
+    def _end_long_polls(self) -> None:
+        while self._long_polls:
+            self._long_polls.popitem()[0].reschedule(0)
+
     async def wait_for_change(self, caller: Session, key: bytes, version: int) -> None:
         """Return once a read has found the key with another version. Raises PaxosKVError."""
         poll = Poll(self._context.machine.rng.randbytes(16), key, False, WAIT)
         try:
             while True:
-                batch = cast(WatchBatch, await self._poll(caller, poll, is_lone=True))
+                batch = cast(WatchBatch, await self._poll(caller, poll))
                 if any([item[2] != version for item in batch.items]):
                     return
         finally:
             await self._poll(caller, poll._replace(action=CLOSE))
 
-    async def _poll(self, caller: Session, poll: Poll, is_lone: bool = False) -> object:
+    async def _poll(self, caller: Session, poll: Poll) -> object:
         name = poll.watch_id, poll.key, poll.is_prefix
         if poll.action == CLOSE:
             self._bookmarks.pop(name, None)
@@ -86,8 +105,6 @@ class Watches:
         watch = self._idle.pop(name)[0] if name in self._idle else self._open(name, poll.cursor, poll.action)
         future: asyncio.Future[WatchBatch | Result] = self._context.loop.create_future()
         self._polling[watch] = None
-        if is_lone:
-            self._lone_polls[watch] = None
         try:
             self._hub.poll(
                 watch, lambda outcome: None if future.done() else future.set_result(outcome), poll.action != CONFIRM
@@ -110,7 +127,6 @@ class Watches:
             raise
         finally:
             del self._polling[watch]
-            self._lone_polls.pop(watch, None)
         self._idle[name] = watch, self.now()
         if watch.is_standby:
             versions = [(key, version, len(value or b"")) for key, value, version, _ in outcome.items]
@@ -147,9 +163,7 @@ class Watches:
             self._forget_oldest()
         if (self._standbys if is_standby else self.count) >= WATCHES_MAX:
             raise errors.Overloaded(f"the node serves its limit of {WATCHES_MAX} watches")
-        if not self._is_ticking:
-            self._is_ticking = True
-            self._context.spawn(self._tick())
+        self._start_ticking()
         if is_standby:
             self._standbys += 1
             return self._hub.open((name[1], name[2]), is_standby=True)
@@ -169,9 +183,14 @@ class Watches:
             if len(self._bookmarks) > _BOOKMARKS_MAX:
                 del self._bookmarks[next(iter(self._bookmarks))]
 
+    def _start_ticking(self) -> None:
+        if not self._is_ticking:
+            self._is_ticking = True
+            self._context.spawn(self._tick())
+
     async def _tick(self) -> None:
         self._reached = self._context.vitals.reaches or ()
-        while self._polling or self._idle:
+        while self._polling or self._idle or self._long_polls:
             await asyncio.sleep(TICK_S)
             self._hub.tick()
             self._check_quorum()
@@ -182,13 +201,16 @@ class Watches:
     def _check_quorum(self) -> None:
         """End the polls of a node that has just lost its quorum. Their reads would take seconds to fail (W12)."""
         context = self._context
-        if self._lone_polls:
+        if self._long_polls:
             self._quorum_check.tick()
         before, self._reached = self._reached, context.vitals.reaches or ()
         if len(self._reached) < len(before):
             up = {context.id, *self._reached}
             if not any([is_majority(each.old, up) for each in context.cluster_map.ranges]):
-                _send_away(self._polling)
+                self._end_long_polls()
+                for watch in self._polling:
+                    if watch.reply is not None:
+                        watch.reply(NO_QUORUM)
 
     def now(self) -> float:
         return self._context.now()
@@ -215,9 +237,3 @@ class Watches:
 
     def flush(self) -> None:
         """Do nothing: results are not buffered."""
-
-
-def _send_away(watches: dict[Watch, None]) -> None:
-    for watch in watches:
-        if watch.reply is not None:
-            watch.reply(NO_QUORUM)

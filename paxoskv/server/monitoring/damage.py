@@ -22,7 +22,7 @@ _PROBE_NAME: Final = "disk_probe"
 async def probe_disk(storage: Storage) -> None:
     """Write to a disk that has had no commit for a while, until cancelled.
 
-    The write needs no verdict of its own. Like any other, it ends the node if it fails, and shows a hung or full disk.
+    The write needs no verdict of its own. Like any other, it ends the node if it fails, and shows a hung disk.
     """
     for count in itertools.count():
         commits = storage.boundary()

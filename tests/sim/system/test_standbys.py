@@ -157,11 +157,25 @@ def test_an_http_long_poll_outlasts_pauses_and_ends_when_its_node_is_cut_off(mod
     run(script, mode)
 
 
-def test_an_http_long_poll_that_reaches_a_node_just_after_it_was_cut_off_ends_within_its_timeout():
+def test_an_http_long_poll_whose_wait_ends_just_after_its_node_was_cut_off_does_not_wait_for_its_last_read():
     async def script(stage, kv):
         await enable_api(stage)
+        waiting = asyncio.create_task(call(stage, 1, "GET kv/k?changed_from=0&wait=1"))
+        await asyncio.sleep(0.95)
         await cut_from_peers(stage, stage.server(1))
-        assert (await asyncio.wait_for(call(stage, 1, "GET kv/k?changed_from=0&timeout=0.4"), 0.5))[0] == 503
+        assert (await asyncio.wait_for(waiting, 0.5))[0] == 503
+
+    run(script)
+
+
+@pytest.mark.parametrize(("has_polled", "within_s"), [(True, 0.5), (False, 3)])
+def test_an_http_long_poll_ends_if_it_reaches_a_node_just_after_that_was_cut_off(has_polled, within_s):
+    async def script(stage, kv):
+        await enable_api(stage)
+        if has_polled:
+            await call(stage, 1, "GET kv/k?changed_from=0&wait=0.2")
+        await cut_from_peers(stage, stage.server(1))
+        assert (await asyncio.wait_for(call(stage, 1, "GET kv/k?changed_from=0"), within_s))[0] == 503
 
     run(script)
 
