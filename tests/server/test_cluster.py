@@ -1,6 +1,7 @@
 """Paxos mode on real processes, sockets and disks."""
 
 import asyncio
+import contextlib
 import signal
 from pathlib import Path
 
@@ -258,6 +259,30 @@ async def test_engine_metadata_does_not_count_as_keys(tmp_path: Path) -> None:
             while min([status["storage"]["record_count"] for status in await kv.status()]) < 4:
                 await asyncio.gather(*[kv.put(f"k{i % 3}", "x") for i in range(300)])
             assert [status["keys"] for status in await kv.status()] == [3] * 3
+
+
+async def test_a_cluster_whose_disks_are_all_full_serves_reads_after_a_restart(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        disks = {number: stack.enter_context(small_disk(tmp_path / f"small{number}")) for number in (1, 2, 3)}
+        cluster = stack.enter_context(running_cluster(tmp_path / "cluster", 3))
+        cluster.stop_all()
+        for number, disk in disks.items():
+            move_data(cluster, number, disk)
+        cluster.start_all()
+        async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+            version = await kv.put("kept", "1")
+            for disk in disks.values():
+                fill(disk / "filler")
+            with pytest.raises((paxoskv.Unavailable, paxoskv.OutcomeUnknown)):  # noqa: PT012 (until the journals are full)
+                for number in range(10_000):
+                    await kv.put(f"k{number}", bytes(65536), timeout=3)
+        for number, disk in disks.items():
+            cluster.kill(number)
+            fill(disk / "filler-after-the-kill")
+        cluster.start_all()
+        async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+            assert await kv.get("kept") == (b"1", version)
+            assert (await kv.get("absent")).value is None
 
 
 async def test_a_full_disk_stops_the_votes_of_one_node_and_nothing_else(tmp_path: Path) -> None:
