@@ -83,6 +83,12 @@ stalls, so they stay away together. Probes cannot show every fault, so the perio
 After the period, the node gets *trial calls*, and the first prompt one ends the probation. All clients make them at the
 same moments of the nodes' time, because a hot key is slow for as long as its writers use different nodes.
 
+## Long polls
+
+A node holds the poll of a watch or a lock waiter on purpose, so its lateness is no evidence, and frequent probes would
+make idle clients expensive. Such a call has a *standby* instead: a second poll on another node, which tells the client
+that an answer is due. `watches.standby` and `locks.turn` carry that out, with the times from this module.
+
 # The constants
 
 Each constant says what it protects, and names a test as its trial. tests/sim/system/test_policy.py switches each one
@@ -296,6 +302,25 @@ _LATER_TRIAL_MS: Final = 500
 """The same for further trial calls. It also limits how many calls a node that stays slow can delay.
 Trial: test_a_node_that_stays_slow_gets_few_of_a_busy_clients_probes_and_calls"""
 
+# Long polls.
+
+HEAD_START_S: Final = 0.025
+"""The time that a long poll gets to report a change before the client acts on its standby's report. It spares a healthy
+watch further reads, and a healthy lock queue further requests.
+Trial: test_a_watch_reads_nothing_itself_if_its_standby_is_only_a_little_faster"""
+_TRANSFER_GAP_S: Final = 0.1
+"""The time that a poll's large reply gets for its first packet, and at least for each further one, before the watch
+reads the missed keys itself. On a thin link a standby's short report always comes first, and second copies of the
+values would slow down the link further.
+Trial: test_a_watch_on_a_thin_link_downloads_a_large_value_once"""
+STANDBY_RETRY_S: Final = 0.5
+"""The pause after a standby's failed poll, which keeps standbys from adding to an overload or an outage.
+Trial: test_a_standby_that_is_refused_asks_again_only_rarely"""
+_QUEUE_PATIENCE_S_MIN: Final = 0.05
+"""The least time that a lock's queue gets to answer. It exceeds a write's hedge delay because giving up is worse than a
+hedge: the waiter may then overtake others.
+Trial: test_a_brief_pause_of_a_locks_queue_does_not_make_a_waiter_leave_it"""
+
 
 # What the policy may know. None of these views has a method that sends anything.
 
@@ -355,6 +380,21 @@ class RequestView(Protocol):
 
 
 # Time allowances.
+
+
+def head_start_s(reported_bytes: int) -> float:
+    """Return how long a watch's own poll gets to begin its reply, given the size of what the standby has reported."""
+    return HEAD_START_S if reported_bytes <= SMALL_BYTES else _TRANSFER_GAP_S
+
+
+def transfer_stalls_at(connection: ConnectionView) -> float:
+    """Return when a poll's large reply, if one is arriving, has paused for too long to wait for it."""
+    return connection.transferred_at + max(_TRANSFER_GAP_S, connection.probes.slack_s(connection.transferred_at))
+
+
+def queue_patience_s(slow_write_s: float) -> float:
+    """Return how long a lock's queue may take over a request that it does not hold, given a write's hedge delay."""
+    return max(_QUEUE_PATIENCE_S_MIN, slow_write_s)
 
 
 def transfer_s(size: int) -> float:

@@ -16,23 +16,19 @@ queue: it passes on who has left, and counts as first if no answer comes in time
 import asyncio
 import contextlib
 from collections.abc import Container
-from typing import Final
 
 from msgspec.structs import replace
 
 from paxoskv.client.background import Background
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
+from paxoskv.client.policy import HEAD_START_S, queue_patience_s
 from paxoskv.client.requests.failover import Failover
 from paxoskv.client.store import is_transient
-from paxoskv.client.watches.standby import HEAD_START_S, takes_standby
+from paxoskv.client.watches.standby import takes_standby
 from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S, LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
-
-# The minimum time that a waiter gives a silent node before it asks another node. The time can be short, because every
-# node relays to the same queue, so a needless failover does not cost the waiter its place.
-_SILENCE_S: Final = 0.05
 
 
 class Turn:
@@ -51,7 +47,9 @@ class Turn:
         self._name = name
         self._id = current_machine().rng.randbytes(16)
         self._serial = self._ticket = 0
-        self._silence_s = max(_SILENCE_S, router.slow_write_s())
+        self._silence_s = queue_patience_s(router.slow_write_s())
+        """The time that a silent node gets. It can be short, because every node relays to the same queue, so a needless
+        failover does not cost the waiter its place."""
         self._has_place = asyncio.Event()
         self._is_first = asyncio.Event()
         self._is_told_first = False
@@ -216,7 +214,7 @@ class Turn:
         # With the serial 0, the request counts as a late one, and leaves the waiter's poll as it is.
         ask = Ask(self._name, self._id, 0, self._ticket, departed=place.departed)
         try:
-            async with asyncio.timeout(max(_SILENCE_S, self._router.slow_write_s())):
+            async with asyncio.timeout(queue_patience_s(self._router.slow_write_s())):
                 return (await link.call(QUEUE_CALL, ask, Place, fails_over=True)).is_first
         except (TimeoutError, PaxosKVError):
             return True

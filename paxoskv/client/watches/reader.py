@@ -42,11 +42,12 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from paxoskv.client.nodes.routing import CLOSED
+from paxoskv.client.policy import HEAD_START_S, transfer_stalls_at
 from paxoskv.client.store import Event, Owner, is_transient
 from paxoskv.client.watches.backlog import Backlog
 from paxoskv.client.watches.polls import Polls
 from paxoskv.client.watches.rereads import Rereads
-from paxoskv.client.watches.standby import HEAD_START_S, Standby
+from paxoskv.client.watches.standby import Standby
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
 from paxoskv.core.scan import ALL_SLOTS, Item
 from paxoskv.core.watch.messages import WatchBatch
@@ -67,9 +68,6 @@ _REREAD_BYTES: Final = 256 * 1024
 # How long a scan waits for the application in all, before it runs ahead. If keys are added faster than the application
 # takes events, a scan at its pace would never end, and changes to earlier keys would never arrive (W8).
 _PACED_S: Final = 3.0
-# Missed keys are not read for this long after a part of a large reply has arrived. It may have their values, and second
-# copies would slow down a thin link further.
-_TRANSFER_GAP_S: Final = 0.1
 
 
 class ReaderPhase(Enum):
@@ -354,7 +352,7 @@ class WatchReader:
             return 0.0  # However fast its pages come, the scan may be far from these keys.
         due_in_s = poll.sent_at + HEAD_START_S - self._machine.monotonic()
         if link is not None and link.connection is not None:
-            due_in_s = max(due_in_s, link.connection.transferred_at + _TRANSFER_GAP_S - self._loop.time())
+            due_in_s = max(due_in_s, transfer_stalls_at(link.connection) - self._loop.time())
         return due_in_s
 
     def _send_poll(self) -> _PollInFlight:
@@ -453,15 +451,17 @@ class WatchReader:
             self._is_served, self._served_at = True, sent_at
 
     async def _read(self, keys: list[bytes]) -> list[Item]:
-        if self._in_flight is not None:
-            self._in_flight.overtaken.update(keys)
         self._enter(ReaderPhase.READING)
         self.backlog.being_read = set(keys)
         try:
-            return await self._rereads.read(keys)
+            items = await self._rereads.read(keys)
         finally:
             self.backlog.being_read = ()
             self._enter(ReaderPhase.IDLE)
+        if self._in_flight is not None:
+            # A failed read has shown nothing, so the poll's batch still counts for its key.
+            self._in_flight.overtaken.update([item.key for item in items])
+        return items
 
     def _key_to_check(self) -> list[bytes]:
         """Return a watched key whose shard may answer, if there is one."""

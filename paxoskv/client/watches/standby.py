@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.client.nodes.link import Link
+from paxoskv.client.policy import HEAD_START_S, STANDBY_RETRY_S, head_start_s
 from paxoskv.client.store import Owner, is_transient
 from paxoskv.client.watches.backlog import Backlog
 from paxoskv.client.watches.polls import Polls
@@ -22,10 +23,6 @@ from paxoskv.core.watch.messages import CLOSE, STAND_BY, WATCH_CALL, Poll, Versi
 from paxoskv.wire.client import STANDBYS
 from paxoskv.wire.net.machine import current_machine
 
-HEAD_START_S: Final = 0.025
-"""The time that the watch's own poll gets to report a change first, so that a healthy watch needs no further reads."""
-# The pause after a failed poll, which keeps standbys from adding to an overload or an outage.
-_RETRY_S: Final = 0.5
 # How often a watch without a standby looks for room on a connection. A node that connects is noticed at once.
 _VACANCY_S: Final = 60.0
 # The most standbys on one connection. Its limit on calls must leave room for the watches of a node that fails.
@@ -72,7 +69,7 @@ class Standby:
                     self._link = None
                     failed.append(link)
                     # A lasting error is left to the watch's own poll, which raises it.
-                    await self._router.back_off(_RETRY_S if is_transient(error) else _VACANCY_S)
+                    await self._router.back_off(STANDBY_RETRY_S if is_transient(error) else _VACANCY_S)
 
     def _pick(self, failed: list[Link]) -> Link | None:
         unfit = [link for link in self._router.links if link is self._polls.link or not takes_standby(link)]
@@ -85,7 +82,9 @@ class Standby:
         try:
             while link.connection is connection:  # The next one may lead to an older release.
                 versions = await link.stand_by(WATCH_CALL, poll, Versions)
-                asyncio.get_running_loop().call_later(HEAD_START_S, self._compare, self._backlog.lacking(versions.keys))
+                lacking = self._backlog.lacking(versions.keys)
+                delay_s = head_start_s(sum([size for _, _, size in lacking]))
+                asyncio.get_running_loop().call_later(delay_s, self._compare, lacking)
                 if not versions.has_more:
                     await asyncio.sleep(HEAD_START_S)  # A busy key's changes then share one report.
         finally:

@@ -19,7 +19,7 @@ from paxoskv.client import policy
 from paxoskv.client.policy import READ, TRANSACTION, WRITE
 from paxoskv.client.transactions.execution import begin_hold
 from paxoskv.core.errors import OutcomeUnknown, Unavailable
-from sim.system import test_busy_keys, test_slow_or_dead, test_throttling
+from sim.system import test_busy_keys, test_slow_or_dead, test_standbys, test_throttling
 from sim.system.scripted import run
 
 # For each constant: the value that switches its rule off, and then the arguments of its trial.
@@ -75,6 +75,10 @@ NEUTRAL = {
     "_ROUND_TRIPS": [None],
     "_FIRST_TRIAL_MS": [1],
     "_LATER_TRIAL_MS": [1],
+    "HEAD_START_S": [0],
+    "_TRANSFER_GAP_S": [0, 200_000],
+    "STANDBY_RETRY_S": [0],
+    "_QUEUE_PATIENCE_S_MIN": [0],
 }
 REQUEST_CLASSES = {"WRITE", "READ", "SCAN", "TRANSACTION"}
 CONSTANTS = [name for name in vars(policy) if name.isupper() and name not in REQUEST_CLASSES]
@@ -84,7 +88,7 @@ def trial_of(constant):
     """Return the test that the constant's docstring names."""
     [docstring] = re.findall(rf'^{constant}: [^\n]*\n"""(.*?)"""', inspect.getsource(policy), re.MULTILINE | re.DOTALL)
     [name] = re.findall(r"Trial: (\w+)", docstring)
-    modules = modelled, test_health, test_resends, test_busy_keys, test_slow_or_dead, test_throttling
+    modules = modelled, test_health, test_resends, test_busy_keys, test_slow_or_dead, test_standbys, test_throttling
     [trial] = [names[name] for names in (globals(), *map(vars, modules)) if name in names]
     return trial
 

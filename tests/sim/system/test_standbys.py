@@ -3,11 +3,15 @@
 import asyncio
 import math
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from harness.rules import Rules
 
+from paxoskv.client.locks.turn import Turn
+from paxoskv.client.policy import WRITE
 from paxoskv.client.watches.backlog import Backlog
+from paxoskv.core.errors import Overloaded
 from paxoskv.core.limits import Capacity
 from paxoskv.core.watch.messages import WatchBatch
 from sim.system import scripted
@@ -57,6 +61,86 @@ def test_a_healthy_watch_reads_nothing_itself_and_its_idle_standby_sends_nothing
             assert targets == {polled(stage).host.address}
         await asyncio.sleep(0.05)
         assert not any(server.node.watches._hub._watches for server in stage.cluster.servers)
+
+    run(script)
+
+
+def test_a_watch_reads_nothing_itself_if_its_standby_is_only_a_little_faster():
+    async def script(stage, kv):
+        async with stage.through(2) as writer, kv.watch(prefix="p/") as watch:
+            assert await watch.next(0.5) is None
+            rereads = watch._reader._rereads
+            rereads.read = Mock(wraps=rereads.read)
+            stage.world.network.slow[polled(stage).host.address, stage.here.address] = 0.01
+            await asyncio.gather(watch.next(), writer.put("p/k", "v"))
+            assert not rereads.read.called
+
+    run(script)
+
+
+@pytest.mark.parametrize("bits_per_s", [200_000, 2_000_000])
+def test_a_watch_on_a_thin_link_downloads_a_large_value_once(bits_per_s):
+    async def script(stage, kv):
+        async with kv.watch("k") as watch:
+            await watch.next()
+            assert await watch.next(0.5) is None
+            stage.limit_bandwidth(bits_per_s)
+            received = stage.received_bytes()
+            await asyncio.gather(watch.next(), stage.remote(lambda other: other.put("k", bytes(100_000))))
+            assert stage.received_bytes() - received < 125_000
+
+    run(script)
+
+
+@rules.catches("W11", "a failed read counts", READER + "_read", "[item.key for item in items]", "keys")
+def test_a_late_batch_is_delivered_if_the_read_that_tried_to_overtake_it_has_failed():
+    async def script(stage, kv):
+        async with kv.watch("k") as watch:
+            await watch.next()
+            assert await watch.next(0.5) is None
+            stage.limit_bandwidth(100_000)
+            # The value takes 5 s, and shares the link with two attempts of that read.
+            event, _ = await asyncio.gather(watch.next(16), stage.remote(lambda other: other.put("k", bytes(60_000))))
+            assert event
+
+    run(script)
+
+
+def test_a_large_value_does_not_wait_for_a_failed_node():
+    async def script(stage, kv):
+        async with stage.through(2) as writer, kv.watch(prefix="p/") as watch:
+            assert await watch.next(0.5) is None
+            await FAILURES["paused"](stage, polled(stage))
+            event, _ = await asyncio.gather(watch.next(BOUND_S), writer.put("p/k", bytes(10_000)))
+            assert event.value == bytes(10_000)
+
+    run(script)
+
+
+def test_a_standby_that_is_refused_asks_again_only_rarely():
+    async def script(stage, kv):
+        async with kv.watch("k") as watch:
+            await watch.next()
+            refuse = Mock(side_effect=Overloaded)
+            for server in stage.cluster.servers:
+                server.node.watches._open = refuse
+            assert await watch.next(2) is None
+            assert 0 < refuse.call_count < 10
+
+    run(script)
+
+
+def test_a_brief_pause_of_a_locks_queue_does_not_make_a_waiter_leave_it():
+    async def script(stage, kv):
+        for _ in range(50):
+            kv._router.hedging.record_latency(WRITE, 0.003, asyncio.get_running_loop().time())
+        await kv.status()
+        home = kv._router.pick_replica(b"l", ())
+        stage.server(home.node).process.loop.pause(0.04)
+        turn = Turn(kv._router, kv._background, b"l")
+        await turn.wait()
+        turn.leave()
+        assert list(turn._links) == [home]
 
     run(script)
 
