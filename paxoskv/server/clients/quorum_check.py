@@ -8,6 +8,7 @@ from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.hub import Host
+from paxoskv.server.dispatcher import Dispatcher
 
 _INTERVAL_S: Final = 0.075
 # By mode: the shortest timeout of a read. In Raft mode, two of them outlast an election, which no other node escapes.
@@ -23,10 +24,14 @@ class QuorumCheck:
     One failure may come from a pause of this process. Two prove nothing either, so `on_lost` must do no more than send
     clients to another node. It is not called again before a read has succeeded: in a sharded cluster, the node may
     still reach the replicas of other keys.
+
+    A failure does not count while a large message is making progress, since the read may be queued behind it. That
+    message can be the value for a long poll, which would then end itself at every attempt.
     """
 
-    def __init__(self, host: Host, mode: str, on_lost: Callable[[], None]) -> None:
+    def __init__(self, host: Host, dispatcher: Dispatcher, mode: str, on_lost: Callable[[], None]) -> None:
         self._host = host
+        self._dispatcher = dispatcher
         self._on_lost = on_lost
         self._timeout_s_min = _TIMEOUTS_S_MIN[mode]
         self._timeout_s = _TIMEOUT_S_MAX
@@ -48,7 +53,7 @@ class QuorumCheck:
         if result.status == OK:
             needed_s = _LATENCY_TIMES * (self._host.now() - self._began_at)
             self._failures, self._timeout_s = 0, min(max(self._timeout_s_min, needed_s), _TIMEOUT_S_MAX)
-        elif result.status != Overloaded.status:
+        elif result.status != Overloaded.status and not self._dispatcher.is_transferring():
             self._failures += 1
             if self._failures == 1:
                 self._read()

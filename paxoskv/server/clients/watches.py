@@ -53,7 +53,7 @@ class Watches:
         """Each ends one HTTP long poll. Those have no standby, so only this node can say that it is cut off (W12)."""
         self._standbys = 0
         """How many of the idle and polling watches are standbys."""
-        self._quorum_check = QuorumCheck(self, context.config.mode, on_lost=self._end_long_polls)
+        self._quorum_check = QuorumCheck(self, dispatcher, context.config.mode, on_lost=self._end_long_polls)
         self._reached: tuple[int, ...] = ()
         """The peers that were up at the last tick."""
         self._is_ticking = False
