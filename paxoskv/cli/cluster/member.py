@@ -391,7 +391,9 @@ def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
     rows = [["id", "client", "peer", "zone", "share", "state", "progress" if found.moving else ""]]
     for each in found.members:
         state = each.state if each.up else "down" if each.state == "active" else f"down, {each.state}"
-        progress = f"{each.progress:.0%}, {each.copied_keys:,} keys" if found.moving and each.state != "leaving" else ""
+        # An active member without progress waits for the new nodes to start. "0 keys" would read as if it had none.
+        has_progress = found.moving and each.state != "leaving" and (each.state != "active" or each.progress)
+        progress = f"{each.progress:.0%}, {each.copied_keys:,} keys" if has_progress else ""
         rows.append([str(each.id), each.client, each.peer, each.zone or "-", f"{each.share:.0%}", state, progress])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:

@@ -91,7 +91,7 @@ class Members:
             state = "leaving"
         elif (move and member.id in move.joining) or (is_up and member.id not in self._peers.reachable_voters()):
             state = "joining"
-        elif (move and not progress.synced) or self._lacks_keys(member.id):
+        elif (current.is_joint and not progress.synced) or self._lacks_keys(member.id):
             state = "syncing"
         else:
             state = "purging" if progress.purging else "active"

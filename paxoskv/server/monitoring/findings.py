@@ -103,7 +103,7 @@ KINDS: Final = {
     ),
     "move-waiting": Kind(
         WARNING,
-        "A move cannot finish without the node. Meanwhile other changes are refused, and no Paxos node can catch up",
+        "A move cannot finish without the node. Meanwhile other changes are refused, and catching up may wait too",
         "Restore the node, or cancel the move with `paxoskv member abort`. `paxoskv member list` has the details.",
     ),
     "node-down": Kind(

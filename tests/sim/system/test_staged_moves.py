@@ -61,6 +61,7 @@ def test_a_cluster_tolerates_a_failure_however_long_its_new_node_takes_to_start(
         await check_stays_staged(stage, 11)
         found = await members.list_members(kv)
         assert (found.waiting_for, found.tolerated_failures) == ((4,), 1)
+        assert [each.state for each in found.members] == ["active", "active", "active", "joining"]
         async with prompt_writes(stage, kv):
             stage.server(3).kill()
         assert await read_kept(kv) == KEPT
