@@ -100,6 +100,10 @@ class LockWaiters:
             raise
         finally:
             del self._listeners[ask.waiter, ask.serial]
+        if latest is None:
+            # The waiter goes on to another queue, and will leave only that one. On a lossy link this request can
+            # still arrive seconds later, and would then block the head of its queue until it expires.
+            self._send(node, replace(ask, leaves=True))
         return latest
 
     def _queue_node_of(self, name: bytes) -> int:

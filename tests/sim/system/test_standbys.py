@@ -309,4 +309,17 @@ def test_a_lock_is_handed_over_although_only_its_holder_has_lost_the_queues_node
     run(script)
 
 
+def test_a_request_that_reaches_a_locks_queue_long_after_its_waiter_has_left_delays_nobody():
+    async def script(stage, kv):
+        home = kv._router.pick_replica(b"l", ()).node
+        relay = home % 3 + 1
+        stage.world.network.slow[stage.host(relay).address, stage.host(home).address] = 1
+        async with stage.through(relay) as relayed, relayed.lock("l"):
+            pass
+        await stage.until(lambda: stage.server(home).node.lock_waiters._is_ticking)
+        await asyncio.wait_for(kv.lock("l").acquire(), BOUND_S)
+
+    run(script)
+
+
 test_mutant = rules.mutant_test()
