@@ -25,6 +25,8 @@ from paxoskv.wire.lock_queue import LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, As
 _TICK_S: Final = 0.1
 # A silent queue node is passed over until it answers, or the failure detector has had time to notice.
 _PASSED_OVER_S: Final = 3.0
+# How long after an unanswered relay a waiter may still have a place that it no longer asks for.
+_UNSETTLED_S: Final = _PASSED_OVER_S + POLL_S
 
 
 class LockWaiters:
@@ -40,6 +42,8 @@ class LockWaiters:
         """The requests in progress, by waiter and serial."""
         self._asked_at: dict[int, float] = {}
         """When each peer was first asked after its last message."""
+        self._unsettled_until = -math.inf
+        """Until then, a waiter of this node may be in the queues of several replicas."""
         self._is_ticking = False
         peers.queue_listener = self._receive
         calls.register(QUEUE_CALL, Ask, self._ask, Access.USER)
@@ -52,15 +56,24 @@ class LockWaiters:
     async def _ask(self, caller: Session, ask: Ask) -> Place:
         self._check(caller, ask)
         if ask.leaves:
-            if ask.is_standby:
-                self._standbys.record_departure(ask.name, ask.waiter)
-            self._send(self._node_for(ask), ask)
+            self._leave(ask)
             return Place(ask.waiter, ask.serial, ask.ticket, is_first=False)
         while (place := await self._poll(self._node_for(ask), ask)) is None:
             pass
         if ask.is_standby and place.is_first:
             return replace(place, departed=self._standbys.departed.get(ask.name, ()))
         return place
+
+    def _leave(self, ask: Ask) -> None:
+        nodes = {self._node_for(ask)}
+        if ask.is_standby:
+            self._standbys.record_departure(ask.name, ask.waiter)
+        elif self._context.now() < self._unsettled_until:
+            # On a lossy link, an unanswered request can still arrive seconds later. Unless the departure follows it,
+            # it blocks the head of that queue until it expires.
+            nodes.update(self._placement.replicas(ask.name).new)
+        for node in sorted(nodes):
+            self._send(node, ask)
 
     def _node_for(self, ask: Ask) -> int:
         return self._context.id if ask.is_standby else self._queue_node_of(ask.name)
@@ -101,9 +114,7 @@ class LockWaiters:
         finally:
             del self._listeners[ask.waiter, ask.serial]
         if latest is None:
-            # The waiter goes on to another queue, and will leave only that one. On a lossy link this request can
-            # still arrive seconds later, and would then block the head of its queue until it expires.
-            self._send(node, replace(ask, leaves=True))
+            self._unsettled_until = self._context.now() + _UNSETTLED_S
         return latest
 
     def _queue_node_of(self, name: bytes) -> int:
