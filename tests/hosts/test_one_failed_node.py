@@ -15,6 +15,8 @@ from hosts.cluster import Cluster
 from sim.system.node_failures import FAILURES
 
 FAULT_S = 5
+# Loss is random, so a short run would hide its worst delays.
+LOSS_S = 30
 COMMIT_DELAYS_MS = {"slow disk": 200, "hung disk": 600_000}
 
 
@@ -49,7 +51,8 @@ def test_every_feature_continues_without_a_stall(network, failure):
         "packet loss": lambda: network.lose_packets(host, 20, 20),
     } | dict.fromkeys(["none", *COMMIT_DELAYS_MS])
     delay_ms = COMMIT_DELAYS_MS.get(failure, 0)
-    output = cluster.run_client(clients.use_every_feature, FAULT_S, delay_ms, fault=faults[failure])
+    fault_s = LOSS_S if failure == "packet loss" else FAULT_S
+    output = cluster.run_client(clients.use_every_feature, fault_s, delay_ms, fault=faults[failure])
     slowest_ms = json.loads(output.splitlines()[-1])
     print(f"\n{failure}: slowest, in ms: {json.dumps(slowest_ms)}")
     assert slowest_ms.keys() == FEATURES.keys()
