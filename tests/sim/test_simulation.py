@@ -115,6 +115,10 @@ def test_the_refinement_check_allows_an_expiry_in_an_accept_that_a_single_replic
     assert run.Simulations("paxos", None, 300).simulate(1407).failure is None
 
 
+def test_the_refinement_check_allows_a_confirmed_tombstone_in_place_of_a_damaged_row() -> None:
+    assert run.Simulations("paxos", None, 300).simulate(267).failure is None
+
+
 def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_over() -> None:
     assert run.Simulations("paxos", None, 300).simulate(2806).failure is None
 

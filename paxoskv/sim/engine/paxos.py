@@ -223,7 +223,9 @@ def _record(engine: Engine[Any], stored: bytes | None, key: bytes) -> Record:
 
 
 def _recovered(engine: Engine[Any], disk: Disk, key: bytes) -> tuple[int, int, bytes]:
-    record = _record(engine, disk.records.get(key), key)
+    """Return the state that a node goes on from, which may be a confirmed tombstone instead of an older row (I4)."""
+    assert isinstance(engine, PaxosEngine)
+    record = engine.records.resident.get(key) or engine.records.decode(key, disk.records.get(key))
     return record.promised, record.accepted, record.register
 
 
