@@ -119,6 +119,10 @@ def test_the_refinement_check_allows_a_confirmed_tombstone_in_place_of_a_damaged
     assert run.Simulations("paxos", None, 300).simulate(267).failure is None
 
 
+def test_the_recovery_check_allows_the_journal_to_restore_a_vote_that_damage_has_hidden() -> None:
+    assert run.Simulations("paxos", None, 300).simulate(343).failure is None
+
+
 def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_over() -> None:
     assert run.Simulations("paxos", None, 300).simulate(2806).failure is None
 

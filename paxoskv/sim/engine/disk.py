@@ -49,6 +49,8 @@ class Disk:
         self.keeps_earlier = False
         self.earlier: dict[bytes, list[bytes | None]] = {}
         """With `keeps_earlier`: the last few contents of each row before its present one. None is no row."""
+        self.ever_damaged: set[bytes] = set()
+        """The keys that are or were in `damaged`."""
         self.damaged: set[bytes] = set()
         """The keys whose rows have been damaged, and not written since."""
         self.key_filter = SimulatedFilter(filter_faults)
@@ -259,6 +261,7 @@ class Disk:
     def damage(self, key: bytes, row: bytes | None) -> None:
         """Replace a row with earlier contents, or hide it."""
         self.damaged.add(key)
+        self.ever_damaged.add(key)
         del self.earlier[key]
         if row is None:
             del self.records[key]

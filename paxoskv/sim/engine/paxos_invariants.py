@@ -83,7 +83,9 @@ class RecoveryCheck:
             before, after = self._record(live, key), self._record(recovered, key)
             vote = acceptor.store.read([key], use=False)[0][0] if key in live.records.resident else before.accepted
             assert after.accepted >= vote, f"(D1) {crash} lose its vote {show_version(vote)} on {key!r}"
-            assert after.accepted <= max(vote, before.accepted), f"{crash} bring back a deleted vote on {key!r}"
+            # The journal can still hold a vote that damage has taken from a row, even after that row was rewritten.
+            if key not in self._disk.ever_damaged:
+                assert after.accepted <= max(vote, before.accepted), f"{crash} bring back a deleted vote on {key!r}"
             if key in live.records.resident and before.sequence <= acceptor.store.durable:
                 assert after.promised >= before.promised, f"(A1) {crash} lose its promise on {key!r}"
 
