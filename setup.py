@@ -24,6 +24,7 @@ COMPILED = [
     "server/clients/connection.py",
     "server/clients/port.py",
     "server/clients/request_policy.py",
+    "server/connections.py",
     "server/context.py",
     "server/dispatcher.py",
     "server/driver.py",

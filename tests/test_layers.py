@@ -48,7 +48,11 @@ ALLOWED = {
     "server.redis.scripting": {"core"},
     "client": {"core", "core.cluster", "core.watch", "wire", "wire.net", "wire.security"},
     "sync": {"client"},
-    "sim": {*ENGINES, *WIRE, *SERVER, "core.watch", "check", "storage", "sim.history", "sim.workload", "client"},
+    "gateway": {*SERVER, "core", "core.cluster", "transactions", "wire", "wire.net", "client"},
+    "sim": {
+        *(*ENGINES, *WIRE, *SERVER),
+        *("core.watch", "check", "storage", "sim.history", "sim.workload", "client", "gateway"),
+    },
     "sim.history": {"core", "check", "client", "sim.workload"},
     "sim.workload": {"core"},
     "testing": {"core", "client", "sim", "tools.local", "wire"},

@@ -33,6 +33,10 @@ TYPES: Final = {
     operations.APPEND: (int,),
     operations.SWAP: (bytes, _NOTHING),
     operations.EXPIRE: (_NOTHING,),
+    operations.TAKE: (bytes, _NOTHING),
+    operations.RENEW: (bytes, _NOTHING),
+    operations.SETRANGE: (int,),
+    operations.INCRFLOAT: (bytes,),
     operations.TRANSACTION: (bytes,),
 }
 """The valid types of a reply's value, by operation kind."""

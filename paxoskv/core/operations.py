@@ -145,6 +145,31 @@ class Operation:
         return f"<{words} until {self.expiry!r} #{self.number}>"
 
 
+class TimedOperation(Operation):
+    """An operation whose expiry is a TTL from now.
+
+    An engine uses only `expiry`, which was computed from its node's clock. A gateway must not trust its own clock with
+    the end of a lock, so it sends `lifetime_ms` instead, and the node that receives that computes the expiry.
+    """
+
+    __slots__ = ("lifetime_ms",)
+
+    def __init__(
+        self, kind: int, key: bytes, argument: Argument, condition: Condition, expiry: int, lifetime_ms: int
+    ) -> None:
+        super().__init__(kind, key, argument, condition, expiry=expiry)
+        self.lifetime_ms = lifetime_ms
+
+
+def expiring_operation(
+    kind: int, key: bytes, argument: Argument, condition: Condition, expiry: Expiry, lifetime_ms: int | None
+) -> Operation:
+    """Return an operation with this expiry. `lifetime_ms` is the TTL from which that was computed, if any."""
+    if expiry is None or lifetime_ms is None:
+        return Operation(kind, key, argument, condition, expiry=expiry)
+    return TimedOperation(kind, key, argument, condition, expiry, lifetime_ms)
+
+
 def value_bytes(argument: object, condition: object) -> int:
     """Return the size of the values in an operation's argument and condition."""
     size = 0

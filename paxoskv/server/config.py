@@ -8,7 +8,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import Member
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity, Limits
+from paxoskv.core.limits import KEY_BYTES_CEILING, VALUE_BYTES_CEILING, Capacity, Limits
 from paxoskv.core.units import parse_size
 from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, convert_table, parse_toml
 from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
 CACHE_BYTES_DEFAULT = 256 * 1024 * 1024
 _CACHE_BYTES_CEILING = 1 << 50
-KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.
 VALUE_LIMIT_MIN = 20
 RAFT_IS_NOT_SHARDED = (

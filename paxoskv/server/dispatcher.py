@@ -12,14 +12,14 @@ from paxoskv.core import errors, features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import ERROR_STATUS_MIN, OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.retry import SettledIds
+from paxoskv.core.retry import SettledIds, digest_of
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.server.auth.login import Authenticator
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.clients.calls import Access, CallHandler, CallTable
-from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of, refusal
+from paxoskv.server.clients.request_policy import RequestPolicy
 from paxoskv.server.clients.transactions import admit_transaction
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -28,6 +28,7 @@ from paxoskv.server.lifecycle.resources import clients_max
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.peers.peers import Peers
+from paxoskv.server.refusals import STOPPING, error_of, refusal
 from paxoskv.transactions.caller import Caller
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import client as wire
@@ -66,10 +67,12 @@ class Admin(Protocol):
 
 
 class Dispatcher:
-    """The node as client connections see it. Implements `server.redis.host.Host`."""
+    """The node as client connections see it. Implements `server.api.host.Host`."""
 
     def __init__(self, context: NodeContext, driver: Driver, cluster: ClusterState, peers: Peers, admin: Admin) -> None:
         self.id = context.id
+        self.role = "node"
+        self.expires_keys = True
         self.admin = admin
         self.log = context.log
         self.pauses = context.pauses
@@ -150,6 +153,10 @@ class Dispatcher:
         """The lower bound of the cluster time in milliseconds, by which keys expire."""
         return self._context.clocks.expiry_ms()
 
+    def estimate_ms(self) -> int:
+        """Like `expiry_ms`, but by the system clock while the time is unknown."""
+        return self._context.clocks.estimate_ms()
+
     def knows_time(self) -> bool:
         """Whether a TTL may be added to `wall_ms`."""
         return self._context.clocks.knows_time()
@@ -217,6 +224,10 @@ class Dispatcher:
             self.count_request("login", error.status)
             raise
 
+    def check_login(self, session: Session) -> Result | None:
+        """Return the error with which any request of this session would be refused, if any."""
+        return self.policy.check_session(session, Access.USER)
+
     # Client requests.
 
     def check(self, operation: Operation, session: Session) -> Result | None:
@@ -263,8 +274,10 @@ class Dispatcher:
         assert operation.kind == TRANSACTION
         if self.stats is not None:
             self.stats.record_start([operation])
-        # Only native clients have a `caller`. The HTTP API reports a failed action without the key's value.
-        admitted = admit_transaction(self._context, self.policy, operation, session, shows_value=caller is not None)
+        # The HTTP API reports a failed action without the key's value. Only native clients have a `caller`, and of
+        # those only a gateway, for its HTTP API, sends a digest.
+        shows_value = caller is not None and not digest_of(operation.retry)
+        admitted = admit_transaction(self._context, self.policy, operation, session, shows_value=shows_value)
         if isinstance(admitted, Transaction):
             admitted.caller = caller
             self.policy.drop_unsupported_digests([operation])

@@ -4,7 +4,7 @@ import asyncio
 
 from paxoskv.core.operations import ERROR_STATUS_MIN
 from paxoskv.core.results import Result
-from paxoskv.server.clients.request_policy import error_of
+from paxoskv.server.refusals import error_of
 
 
 class FutureTarget:

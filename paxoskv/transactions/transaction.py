@@ -45,6 +45,8 @@ class Outcome:
     writes: Mapping[bytes, Write] = field(default_factory=dict)
     receipts: Mapping[bytes, tuple[Receipt, ...]] | None = None
     """Only the outcome of a whole group has these."""
+    lifetimes_ms: Mapping[bytes, int] | None = None
+    """The TTLs from which the writes' expiry times were computed. Only a gateway uses them; see `TimedOperation`."""
 
 
 def too_large(verb: str, limit: int, remedy: str = _SPLIT) -> Outcome:

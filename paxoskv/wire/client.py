@@ -264,6 +264,11 @@ def parse_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, curso
     return following
 
 
+def cursor_key(cursor: bytes) -> bytes:
+    """Return the key at which a node's cursor resumes its scan."""
+    return cursor[_CHECKSUM_BYTES:]
+
+
 def _checksum(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
     """Compute a cursor's checksum. It detects mistakes and is not authentication."""
     return hashlib.blake2s(framing.pack((cluster, mode, start, end, following)), digest_size=_CHECKSUM_BYTES).digest()

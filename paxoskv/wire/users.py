@@ -9,6 +9,8 @@ from paxoskv.wire.security.users import Rights
 
 LOGIN: Final = "login"
 """Takes a user name and a password."""
+OWN_RIGHTS: Final = "user.own-rights"
+"""Returns the caller's `ListedRights`. Releases up to 0.4.0 lack it."""
 LIST: Final = "user.list"
 """Returns `ListedRights` by user name."""
 ADD: Final = "user.add"

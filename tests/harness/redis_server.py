@@ -41,6 +41,8 @@ class Host:
     """A fake node. Operations on `held_keys` wait for `release`, and `judge` may replace any result."""
 
     id = 1
+    role = "node"
+    expires_keys = True
     key_bytes_max = 1024
     value_bytes_max = 1024 * 1024
     clients_max = 1000

@@ -1,16 +1,14 @@
 """`paxoskv serve`: run one node."""
 
-import os
 import signal
 from collections.abc import Sequence
 from pathlib import Path
-from types import FrameType
-from typing import NoReturn
 
 import click
 
 from paxoskv.cli import check_asserts, json_option
 from paxoskv.cli.cluster.overrides import warn_of_overrides
+from paxoskv.cli.cluster.service import ServiceCommand, api_hosts_of, exit_now
 from paxoskv.cli.params import Keyword, ListOption, Size, UserPath
 from paxoskv.cli.streams import warn
 from paxoskv.client.nodes.endpoints import parse_endpoints
@@ -22,7 +20,6 @@ from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.server.monitoring.logs import LEVELS
 from paxoskv.wire import members
 from paxoskv.wire.net import loops
-from paxoskv.wire.net.journald import prefix_standard_streams
 
 
 def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -> str:
@@ -31,15 +28,7 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     return text.strip()
 
 
-class _NodeCommand(click.Command):
-    """Gives output to systemd's journal a priority. This precedes parsing, because a bad option is a fatal error."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        prefix_standard_streams()
-        return super().parse_args(ctx, args)
-
-
-@click.command(cls=_NodeCommand, short_help="Run one node of a cluster.")
+@click.command(cls=ServiceCommand, short_help="Run one node of a cluster.")
 @click.option(
     "--config",
     "config_path",
@@ -290,7 +279,7 @@ def serve(
     """
     # Until the node installs its own handlers, there is nothing to clean up.
     for each in shutdown_signals():
-        signal.signal(each, _exit_now)
+        signal.signal(each, exit_now)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
     from paxoskv.server.auth.tls import HTTP_NEEDS_CERTIFICATE
@@ -307,8 +296,7 @@ def serve(
         raise click.UsageError("--rejoin needs --config or --join to find the cluster")
     if no_tls and tls_dir:
         raise click.UsageError("give either --tls-dir or --no-tls")
-    if any([":" in name or "*" in name for name in api_hosts]):
-        raise click.UsageError("--api-host takes a whole host name, without a scheme, port or wildcard")
+    api_hosts = api_hosts_of(api_hosts)
     file = config.load(config_path) if config_path else None
     host = ""
     try:
@@ -345,7 +333,7 @@ def serve(
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         http_tls=http_tls,
         listen_api=config.flag_address("listen_api", listen_api) if listen_api else None,
-        api_hosts=tuple([name for text in api_hosts for name in text.replace(",", " ").split()]),
+        api_hosts=api_hosts,
         rejoin=startup.may_give_up_id,
         base_capacity=Capacity(log_bytes=raft_log_bytes),
         peer_routes=dict(peer_route),
@@ -374,9 +362,3 @@ async def _ask_to_join(endpoints: Sequence[str], request: members.JoinRequest, c
     from paxoskv.client.admin.members import ask_to_join
 
     return await ask_to_join(endpoints, request, ca)
-
-
-def _exit_now(number: int, frame: FrameType | None) -> NoReturn:
-    # SystemExit could be swallowed during an import, for example in a weakref callback, and the node would keep
-    # running.
-    os._exit(0)

@@ -19,6 +19,8 @@ Invariants:
 - A key that has this acquisition's value, or may get it later, is `key` with `_version` set or a write in flight, or is
   in `_in_doubt`, or has been passed to `Strays`. So the clean-up finds the key, and no waiter has to sit out a TTL.
 - In HOLDING, `held` never turns true again once it is false: the application may have stopped its work by then.
+- An acquisition that is to be handed over never writes a value again once a write of it is in doubt. Its holder can
+  therefore prove its tenure by the value alone.
 - `end` does not suspend, and the clean-up is a task of the client. So no cancellation of the caller can prevent it.
 
 HOLDING alone does not prove that the lock is held. After a pause of the process, the validity period may be over before
@@ -60,7 +62,7 @@ _WATCH_AFTER_S: Final = 0.02
 
 
 class AcquisitionPhase(Enum):
-    """How far an acquisition has come. In the last three phases, the acquisition has *ended*."""
+    """How far an acquisition has come. In the last four phases, the acquisition has *ended*."""
 
     WAITING = auto()
     """In the queue, looking for a free key, or writing one."""
@@ -74,6 +76,8 @@ class AcquisitionPhase(Enum):
     """The application had the lock until it released it."""
     FORFEITED = auto()
     """The application had the lock, but lost it before the release."""
+    HANDED_OVER = auto()
+    """Another process has the lock, and renews and releases it. This one does not touch the key again."""
 
 
 TRANSITIONS: Final = {
@@ -86,6 +90,7 @@ TRANSITIONS: Final = {
         AcquisitionPhase.HOLDING,
         AcquisitionPhase.LOST,
     ),  # `_lose`: no renewal has succeeded in time, or the key has changed.
+    (AcquisitionPhase.WAITING, AcquisitionPhase.HANDED_OVER),  # `hand_over`, in place of `hold`.
     (AcquisitionPhase.HOLDING, AcquisitionPhase.RELEASED),  # `end`, while `held` is true.
     (AcquisitionPhase.HOLDING, AcquisitionPhase.FORFEITED),  # `end`, when `held` is false but no task has noticed.
     (AcquisitionPhase.LOST, AcquisitionPhase.FORFEITED),  # `end`.
@@ -115,7 +120,9 @@ def is_foreign(value: bytes | None) -> bool:
 class Acquisition:
     """Takes one of the keys of a lock or semaphore, and renews that key until `end` or a loss."""
 
-    def __init__(self, store: LockStore, keys: Sequence[bytes], ttl: float, label: bytes) -> None:
+    def __init__(
+        self, store: LockStore, keys: Sequence[bytes], ttl: float, label: bytes, hands_over: bool = False
+    ) -> None:
         self.phase = AcquisitionPhase.WAITING
         self.key = keys[0]
         """The key that was written last."""
@@ -139,7 +146,8 @@ class Acquisition:
         self._ttl = ttl
         self._call_s = min(ttl * _RENEW_AFTER, _CALL_S_MAX)
         self._machine, self._process = current_machine(), os.getpid()
-        self._value = b"%032x %s" % (self._machine.rng.getrandbits(128), label)
+        self._hands_over = hands_over
+        self._value = self._new_value(label)
         self._version = 0
         """The last version at which `key` had this acquisition's value, or 0."""
         self._valid_until = 0.0
@@ -178,8 +186,8 @@ class Acquisition:
 
     @property
     def is_ended(self) -> bool:
-        """Whether `end` has been called."""
-        return self.phase in (AcquisitionPhase.WITHDRAWN, AcquisitionPhase.RELEASED, AcquisitionPhase.FORFEITED)
+        """Whether `end` or `hand_over` has been called."""
+        return self.phase not in (AcquisitionPhase.WAITING, AcquisitionPhase.HOLDING, AcquisitionPhase.LOST)
 
     @property
     def was_behind(self) -> bool:
@@ -204,6 +212,9 @@ class Acquisition:
     def may_have_written(self, value: bytes | None) -> bool:
         """Whether `value` is the unique value that this acquisition writes."""
         return value == self._value
+
+    def _new_value(self, label: bytes) -> bytes:
+        return b"%032x %s" % (self._machine.rng.getrandbits(128), label)
 
     def _is_valid(self) -> bool:
         return self._machine.monotonic() < self._valid_until
@@ -294,6 +305,10 @@ class Acquisition:
             self.error = error
             if not error.definite:
                 self._in_doubt[self.key] = True
+                if self._hands_over:
+                    self._abandon_key()
+                    self._hand_over_strays()
+                    self._value = self._new_value(label_of(self._value))
             self._turn.steps_aside = True
         else:
             return True
@@ -318,6 +333,20 @@ class Acquisition:
                 if self.phase is AcquisitionPhase.WAITING or self.held:
                     self._valid_until = sent_at + _USABLE * self._ttl
                 return
+
+    def hand_over(self) -> tuple[int, bytes, float]:
+        """Leave the key that `contend` has taken to another process.
+
+        Returns the fencing token, the key's value, and the rest of the validity period in seconds.
+        """
+        assert self._hands_over
+        assert not self._in_doubt
+        self._enter(AcquisitionPhase.HANDED_OVER)
+        valid_s = max(self._valid_until - self._machine.monotonic(), 0.0)
+        self.token, self._version = self._version, 0  # Without a version, a later `end` deletes nothing.
+        self._stop()
+        self._turn.leave()
+        return self.token, self._value, valid_s
 
     # Holding.
 

@@ -108,8 +108,15 @@ class Lock:
         """
         if self._is_in_use:
             raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
+        acquisition = await self._take_key()
+        acquisition.hold(self._cancel_block)
+        self.token, self.slot = acquisition.token, self._keys.index(acquisition.key)
+        return self.token
+
+    async def _take_key(self, hands_over: bool = False) -> Acquisition:
+        """Return a new acquisition that has written a key. The caller must hold it or hand it over at once."""
         self._store._start()
-        acquisition = self._acquisition = Acquisition(self._store, self._keys, self._ttl, self._label)
+        acquisition = self._acquisition = Acquisition(self._store, self._keys, self._ttl, self._label, hands_over)
         try:
             await self._wait_for(acquisition)
         except asyncio.CancelledError:
@@ -118,9 +125,7 @@ class Lock:
         except Exception:
             acquisition.end()
             raise
-        acquisition.hold(self._cancel_block)
-        self.token, self.slot = acquisition.token, self._keys.index(acquisition.key)
-        return self.token
+        return acquisition
 
     async def _wait_for(self, acquisition: Acquisition) -> None:
         """Return once the acquisition has written a key and is still WAITING. Otherwise raise."""

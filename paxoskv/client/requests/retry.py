@@ -27,7 +27,15 @@ from paxoskv.client.requests.attempt import Attempt
 from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
 from paxoskv.client.requests.kinds import Request, TransactionRequest
 from paxoskv.core import operations, retry
-from paxoskv.core.errors import ClientClosed, OutcomeUnknown, OutOfLimits, PaxosKVError, Unavailable, ValueUnavailable
+from paxoskv.core.errors import (
+    FAILURES,
+    ClientClosed,
+    OutcomeUnknown,
+    OutOfLimits,
+    PaxosKVError,
+    Unavailable,
+    ValueUnavailable,
+)
 from paxoskv.core.operations import CONDITION_FAILED, ERROR_STATUS_MIN
 from paxoskv.core.results import Result
 from paxoskv.core.retry import Verdict, WriteCopies
@@ -67,6 +75,8 @@ class RetryingRequest:
     """The link of the latest attempt."""
     sent = 0
     """The number of attempts so far."""
+    returns_failures = False
+    """Whether `run` returns a failed condition as a reply. Its exception lacks the key's expiry."""
 
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop, request: Request, timeout: float) -> None:
         self._router = router
@@ -180,19 +190,26 @@ class RetryingRequest:
         if router.process != os.getpid():
             raise (ClientClosed if self._is_read else OutcomeUnknown)(_FORKED)
         request.check_limits(link)
-        copy = b""
-        if self._first:
-            copy = self._write_copies().resend()
-        elif not self._is_read and connection.takes_ids and router.write_ids is not None:
-            timestamp = self._timestamp or connection.time_ms(now)
-            router.write_ids.renew()
-            copy = self._first = router.write_ids.issue(timestamp)
+        copy = self._next_copy(connection, now)
         router.has_sent = True
         self.last_link, self.sent = link, self.sent + 1
         attempt = Attempt(self.wake, link, connection, now, self._limits(link, self._deadline - now))
         self._attempts.append(attempt)
         attempt.identifier = request.submit(connection, node_timeout_ms(self._deadline - now), attempt.on_reply, copy)
         link.health.watch(connection)
+
+    def _next_copy(self, connection: Connection, now: float) -> bytes:
+        """Return the operation id of the copy that is about to be sent, or nothing."""
+        if self._first:
+            return self._write_copies().resend()
+        if not self._is_read and connection.takes_ids and (write_ids := self._router.write_ids) is not None:
+            write_ids.renew()
+            self._first = write_ids.issue(self._timestamp or connection.time_ms(now))
+        return self._first
+
+    def _may_settle(self) -> bool:
+        """Whether no other copy of the write can arrive at any node (R8)."""
+        return bool(self._first) and (self._copies is None or self._copies.may_acknowledge)
 
     def _write_copies(self) -> WriteCopies:
         if self._copies is None:
@@ -220,7 +237,7 @@ class RetryingRequest:
         router, request, reply = self._router, self._request, attempt.reply
         status, value = reply[:2]
         self._doubt, self.answered_by = None, attempt.link
-        if self._first and (self._copies is None or self._copies.may_acknowledge):
+        if self._may_settle():
             attempt.connection.settle(request.key, self._first)
         if attempt is not self._attempts[0] and self._attempts[0].was_overtaken_by(attempt):
             self._mark_slow(self._attempts[0].link, self._loop.time())
@@ -232,6 +249,8 @@ class RetryingRequest:
         if request.request_class == TRANSACTION:
             return reply  # The caller decodes the value, which tells whether an action has failed.
         if status >= CONDITION_FAILED:
+            if self.returns_failures and status in FAILURES:
+                return reply
             raise self._error_of(reply, attempt.link.address)
         if request.request_class in (READ, WRITE) and type(value) not in answers.TYPES[request.kind]:
             name = operations.KIND_NAMES[request.kind]

@@ -2,7 +2,7 @@
 
 import asyncio
 import functools
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -48,10 +48,12 @@ def entry_of(result: Result) -> Entry:
     return Entry(result.value, result.version)
 
 
-async def read_snapshot(client: Owner, keys: Collection[bytes], timeout: float) -> dict[bytes, Entry]:
+async def read_snapshot(
+    client: Owner, keys: Collection[bytes], timeout: float, convert: Callable[[Result], Entry] = entry_of
+) -> dict[bytes, Entry]:
     """Return the state that distinct keys had at one moment."""
     results = await execute(client, [Action(GET, key) for key in keys], {}, timeout)
-    return dict(zip(keys, map(entry_of, results), strict=True))
+    return dict(zip(keys, map(convert, results), strict=True))
 
 
 async def execute(
@@ -137,6 +139,7 @@ async def begin_hold(
     timeout: float,
     only_if_needed: bool,
     hold_ms: int,
+    convert: Callable[[Result], Entry] = entry_of,
 ) -> tuple[Hold | None, dict[bytes, Entry]]:
     """Have a node hold distinct keys, and return the state of those among `reads`. They include those of `fences`.
 
@@ -153,7 +156,7 @@ async def begin_hold(
         answer, link = await _send(client, loop, request, None, timeout)
     finally:
         _end_turns(client, turns)
-    entries = {key: entry_of(result) for key, result in zip(keys, answer.results, strict=True) if key in reads}
+    entries = {key: convert(result) for key, result in zip(keys, answer.results, strict=True) if key in reads}
     return Hold(number, request.keys(), link) if answer.is_held else None, entries
 
 
@@ -167,7 +170,7 @@ def release_hold(hold: Hold) -> None:
 
 def _release_unused_hold(request: Request, link: Link, status: int, encoded: Any, *_: int) -> None:
     """End the hold of a copy that has lost a race, or whose caller has given up."""
-    if status == OK and (answer := _decode(request, status, encoded)) is not None and answer.is_held:
+    if status == OK and (answer := decode_answer(request, status, encoded)) is not None and answer.is_held:
         release_hold(Hold(request.hold, request.keys(), link))
 
 
@@ -185,7 +188,7 @@ async def _send(
         report.request = call
         status, encoded, *_ = await call.run(link)
         assert call.answered_by is not None
-        if (answer := _decode(request, status, encoded)) is None:
+        if (answer := decode_answer(request, status, encoded)) is None:
             kind = ProtocolError if carried.is_read else OutcomeUnknown
             raise kind(f"{call.answered_by.address} sent a malformed answer to the transaction")
         if answer.failed is not None:
@@ -193,7 +196,7 @@ async def _send(
     return answer, call.answered_by
 
 
-def _decode(request: Request, status: int, encoded: bytes) -> Answer | None:
+def decode_answer(request: Request, status: int, encoded: bytes) -> Answer | None:
     """Return the answer, or None if it does not fit the request."""
     try:
         answer = transaction.decode_answer(encoded)

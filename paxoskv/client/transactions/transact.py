@@ -17,10 +17,19 @@ from paxoskv.client.arguments import Data, Seconds, bytes_of, key_text, seconds_
 from paxoskv.client.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
-from paxoskv.client.transactions.execution import Hold, begin_hold, check_counts, execute, read_snapshot, release_hold
+from paxoskv.client.transactions.execution import (
+    Hold,
+    begin_hold,
+    check_counts,
+    entry_of,
+    execute,
+    read_snapshot,
+    release_hold,
+)
 from paxoskv.client.transactions.workspace import Transaction, Workspace
 from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, ConditionFailed, Contended, OutOfLimits, PaxosKVError, PermissionDenied
+from paxoskv.core.results import Result
 from paxoskv.core.transaction import CHECK, HOLD_MS_MAX, HOLD_MS_MIN, KEYS_MAX, READ_BYTES_MAX, Action
 from paxoskv.wire.net.machine import current_machine
 
@@ -79,6 +88,18 @@ class Transact:
         self._outage: PaxosKVError | None = None
         """The error of a read that has used up its timeout."""
 
+    # The gateway overrides these three, because it has one deadline for all requests and needs the keys' expiry.
+
+    def _request_s(self) -> float:
+        """Return the timeout of the next request."""
+        return self._timeout
+
+    def _entry_of(self, result: Result) -> Entry:
+        return entry_of(result)
+
+    async def _get(self, key: bytes) -> Entry:
+        return await self._client.get(key, timeout=self._timeout)
+
     async def begin(self) -> Workspace:
         """Read the declared keys, and those that the last run has read, for the next run of the function."""
         for fence in self._fences:
@@ -88,7 +109,7 @@ class Transact:
         snapshot = await self._begin_hold() if self._conflicts or len(self._declared) > 1 else None
         if snapshot is None:
             snapshot = (
-                await read_snapshot(self._client, self._declared, self._timeout)
+                await read_snapshot(self._client, self._declared, self._request_s(), self._entry_of)
                 if self._may_fit(self._declared.keys())
                 else {}
             )
@@ -110,7 +131,14 @@ class Transact:
                 break
             try:
                 self._hold, snapshot = await begin_hold(
-                    self._client, keys, reads, self._fences, self._timeout, not self._conflicts, self._hold_ms
+                    self._client,
+                    keys,
+                    reads,
+                    self._fences,
+                    self._request_s(),
+                    not self._conflicts,
+                    self._hold_ms,
+                    self._entry_of,
                 )
             except (PermissionDenied, OutOfLimits):
                 continue  # A key is at fault, not the values. The last run may have taken it from inconsistent reads.
@@ -128,7 +156,7 @@ class Transact:
         room = READ_BYTES_MAX
         for key in self._declared:
             if room >= 0:
-                entries[key] = await self._client.get(key, timeout=self._timeout)
+                entries[key] = await self._get(key)
                 room -= len(entries[key].value or b"")
 
     def running(self, task: asyncio.Task[Any] | None) -> AbstractContextManager[None]:
@@ -147,7 +175,7 @@ class Transact:
     async def read(self, key: bytes) -> Entry:
         """Read a key outside the snapshot."""
         try:
-            return await self._client.get(key, timeout=self._timeout)
+            return await self._get(key)
         except PaxosKVError as error:
             if error.retryable:
                 self._outage = error
@@ -187,7 +215,9 @@ class Transact:
                 self._release_hold()  # An earlier release passes a hold on only to a request with the same keys.
         hold, self._hold = self._hold, None
         try:
-            await execute(self._client, actions, dict(enumerate(fences)), self._timeout, wants_results=False, hold=hold)
+            await execute(
+                self._client, actions, dict(enumerate(fences)), self._request_s(), wants_results=False, hold=hold
+            )
         except ConditionFailed as conflict:
             await self._record_conflict(conflict, run_s)
             return False

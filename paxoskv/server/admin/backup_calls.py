@@ -13,13 +13,13 @@ from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
-from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import TASK_FAILED, NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
 from paxoskv.server.future_target import FutureTarget, raise_if_error
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.peers.peers import Peers
+from paxoskv.server.refusals import error_of
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import backup as wire
 

@@ -26,6 +26,7 @@ class UserCalls:
         """Add the calls to the dispatcher."""
         calls = self._dispatcher.calls
         calls.register(wire.LOGIN, tuple[str, str], self._log_in, Access.ANYONE)
+        calls.register(wire.OWN_RIGHTS, type(None), self._own_rights, Access.USER)
         calls.register(wire.LIST, type(None), self._list, Access.ADMIN)
         calls.register(wire.ADD, UserChange, self._add, Access.ADMIN)
         calls.register(wire.REMOVE, UserChange, self._remove, Access.ADMIN)
@@ -52,6 +53,9 @@ class UserCalls:
 
     async def _log_in(self, caller: Session, credentials: tuple[str, str]) -> None:
         await self._dispatcher.log_in(caller, credentials[0], credentials[1].encode())
+
+    async def _own_rights(self, caller: Session, _request: None) -> ListedRights:
+        return ListedRights(caller.rights.admin, caller.rights.read, caller.rights.write, caller.may_run_scripts)
 
     async def _list(self, _caller: Session, _request: None) -> dict[str, ListedRights]:
         return {

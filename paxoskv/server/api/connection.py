@@ -1,4 +1,4 @@
-"""The API's port and its connections: who may send a request, and how large and slow it may be."""
+"""The API's connections: who may send a request, and how large and slow it may be."""
 
 import asyncio
 import base64
@@ -14,15 +14,14 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError, HttpVersion11
 
 from paxoskv.core import errors
-from paxoskv.core.address import Address
+from paxoskv.server.api.host import Host
 from paxoskv.server.api.request import Request
 from paxoskv.server.api.responses import HttpError
 from paxoskv.server.api.routes import Routes
-from paxoskv.server.clients.calls import Access
-from paxoskv.server.clients.connection import BACKLOG_S_MAX
-from paxoskv.server.clients.request_policy import STOPPING, error_of
-from paxoskv.server.lifecycle.listening import Port
-from paxoskv.server.node import Node
+from paxoskv.server.api.schema import LOCK
+from paxoskv.server.connections import Connections
+from paxoskv.server.redis.connection import BACKLOG_S_MAX
+from paxoskv.server.refusals import error_of
 from paxoskv.wire.net.output_backlog import OutputBacklog
 from paxoskv.wire.net.pauses import ABANDONED, Sender
 
@@ -40,36 +39,12 @@ _LOGIN: Final = "give a user name and password with Basic authentication, as wit
 _SILENT: Final = logging.Logger(__name__, logging.CRITICAL + 1)
 
 
-async def start_api(node: Node, address: Address) -> None:
-    """Serve the API until the node stops. It uses TLS whenever the client port does. Raises ConfigurationError."""
-    context, clients, own = node.context, node.clients, node.context.config.node(node.context.id)
-    names = ["localhost", address.host, own.client.host, own.peer.host, *context.options.api_hosts]
-    accept = partial(Connection, node, Routes(node), frozenset([name.lower() for name in names]))
-
-    def warn_if_exposed(*addresses: Address) -> None:
-        context.tls.warn_if_exposed(addresses, "login" in node.cluster.features)
-
-    port = Port(
-        address,
-        lambda: context.tls.accept_client(accept, clients.free_connections, is_http=True),
-        "api",
-        context.log,
-        warn_if_exposed,
-    )
-
-    async def run() -> None:
-        try:
-            while True:
-                await asyncio.sleep(TICK_S)
-                for connection in list(clients.http):
-                    cast(Connection, connection).tick()
-        finally:
-            port.close()
-
-    await port.open()
-    warn_if_exposed(*port.bound)
-    context.spawn(run())
-    context.log.info("serving api", url=f"{'https' if own.tls_setting else 'http'}://{address}/v1/")
+async def time_requests(connections: Connections) -> None:
+    """Apply the time limits to all HTTP connections, until cancelled."""
+    while True:
+        await asyncio.sleep(TICK_S)
+        for connection in list(connections.http):
+            cast(Connection, connection).tick()
 
 
 @lru_cache(maxsize=64)
@@ -84,36 +59,38 @@ def _is_own_host(header: str, names: frozenset[str]) -> bool:
 
 
 class Connection(web.RequestHandler):
-    """Serves one request at a time. Implements `clients.port.HttpConnection`."""
+    """Serves one request at a time. Implements `connections.HttpConnection`."""
 
-    def __init__(self, node: Node, routes: Routes, hosts: frozenset[str]) -> None:
+    def __init__(self, host: Host, connections: Connections, routes: Routes, names: frozenset[str]) -> None:
+        """`names` are the host names, in lower case, by which clients may call the API."""
         # A listing has two keys in its URL, at up to three characters for each byte.
-        line_bytes_max = 6 * node.dispatcher.key_bytes_max + 2048
+        line_bytes_max = 6 * host.key_bytes_max + 2048
         self._server = web.Server(self._respond, handler_cancellation=True)
         super().__init__(
             self._server,
-            loop=node.context.loop,
+            loop=asyncio.get_running_loop(),
             logger=_SILENT,
             access_log=None,  # type: ignore[arg-type]
             auto_decompress=False,
             max_line_size=line_bytes_max,
             max_headers=64,
         )
-        self._clients, self._dispatcher, self._routes, self._hosts = node.clients, node.dispatcher, routes, hosts
-        self._session = node.dispatcher.open_session("")
+        self._connections, self._host, self._routes, self._names = connections, host, routes, names
+        self._session = host.open_session("")
         self._authorization: str | None = None
         """The header with which the session has logged in."""
         self._ticks_left: float = _REQUEST_TICKS
         self._is_idle = True
         self._is_handling = False
-        self._sender = Sender(node.context.pauses)
+        self._is_leaving = False
+        self._sender = Sender(host.pauses)
         self._stamp = 0.0
         """The pause clock when the current request arrived. Pipelined requests share the first one's stamp."""
         self._write_timeout_s: float | None = None
         """The timeout of the current request, unless that only reads."""
         self._reading: asyncio.Timeout | None = None
-        """Ends a read, which may be a long wait, when the node stops."""
-        self._closed: asyncio.Future[None] = node.context.loop.create_future()
+        """Ends a long poll, or the wait for a lock, when the host stops."""
+        self._closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -121,21 +98,21 @@ class Connection(web.RequestHandler):
         self._socket = cast(asyncio.Transport, transport)
         self._socket.set_write_buffer_limits(high=0)  # `pause_writing` then reports everything that aiohttp buffers.
         self._backlog: OutputBacklog | None = OutputBacklog(
-            self._socket, BACKLOG_S_MAX, self._socket.abort, self._dispatcher.output_budget
+            self._socket, BACKLOG_S_MAX, self._socket.abort, self._host.output_budget
         )
         self._session.address = (transport.get_extra_info("peername") or [""])[0]
-        self._clients.http[self] = None
-        self._is_excess = self._clients.is_over_limit
+        self._connections.http[self] = None
+        self._is_excess = self._connections.is_over_limit
         if self._is_excess:
             self._ticks_left = 2
-            self._dispatcher.count_request("connection", errors.Overloaded.status)
-            self._clients.add_excess(self, self._socket.abort)
+            self._host.count_request("connection", errors.Overloaded.status)
+            self._connections.add_excess(self, self._socket.abort)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         super().connection_lost(exc)
         self._sender.transport = None
-        self._clients.http.pop(self, None)
-        self._clients.excess.pop(self, None)
+        self._connections.http.pop(self, None)
+        self._connections.excess.pop(self, None)
         del self._server.request_factory, self._server.request_handler  # Both are reference cycles.
         if self._backlog is not None:
             self._backlog.reset()
@@ -181,6 +158,7 @@ class Connection(web.RequestHandler):
 
     def leave(self) -> "asyncio.Future[None]":
         """Answer the request that has begun, and disconnect. The future resolves when that is done."""
+        self._is_leaving = True
         if self._reading is not None and not self._reading.expired():
             self._reading.reschedule(0)
         elif self._is_idle and not self._is_handling:
@@ -200,8 +178,8 @@ class Connection(web.RequestHandler):
                 errors.BadRequest(f"malformed or oversized request: {(message or '')[:100]}")
             ).response()
         else:
-            self._dispatcher.log.error("call failed", call="http", traceback="".join(traceback.format_exception(exc)))
-            response = HttpError(errors.OutcomeUnknown("internal error; see the node's log")).response()
+            self._host.log.error("call failed", call="http", traceback="".join(traceback.format_exception(exc)))
+            response = HttpError(errors.OutcomeUnknown(f"internal error; see the {self._host.role}'s log")).response()
         response.force_close()
         return response
 
@@ -216,7 +194,7 @@ class Connection(web.RequestHandler):
         finally:
             self._is_idle, self._is_handling, self._ticks_left, self._reading = True, False, _IDLE_TICKS, None
         # A client without a login must not keep its place, and the rest of a refused body is no next request.
-        is_unwanted = self._is_excess or self._dispatcher.stopping or not self._session.is_authenticated
+        is_unwanted = self._is_excess or self._is_leaving or self._host.stopping or not self._session.is_authenticated
         if is_unwanted or not http.content.is_eof():
             response.force_close()
         if isinstance(response.body, bytes) and len(response.body) > _LARGE_BODY_BYTES:
@@ -250,32 +228,32 @@ class Connection(web.RequestHandler):
             except (errors.OutOfLimits, HttpError):
                 raise errors.BadRequest("this request takes no body; give its parameters in the URL") from None
         handler = getattr(self._routes, request.route.name)
-        if "changed_from" not in request.query:
+        if "changed_from" not in request.query and request.route is not LOCK:
             return cast(web.Response, await handler(request))
         try:
-            async with asyncio.timeout(None) as self._reading:
+            async with asyncio.timeout(0 if self._is_leaving else None) as self._reading:
                 return cast(web.Response, await handler(request))
         except TimeoutError:
-            raise error_of(STOPPING) from None
+            raise errors.ShuttingDown(f"the {self._host.role} is stopping; use another one") from None
 
     def _check_open(self) -> None:
         """Refuse an abandoned write, and a request for which `_end` has already reported that it changed nothing."""
         if self._socket.is_closing():
             raise errors.BadRequest("the connection is closed")
         if self._write_timeout_s is not None and self._sender.has_abandoned(self._stamp, self._write_timeout_s):
-            self._dispatcher.count_request("connection", ABANDONED.status)
+            self._host.count_request("connection", ABANDONED.status)
             raise error_of(ABANDONED)
 
     def _check_sender(self, http: web.BaseRequest) -> None:
         if self._is_excess:
-            raise errors.Overloaded(f"this node accepts at most {self._dispatcher.clients_max} connections")
+            raise errors.Overloaded(f"this {self._host.role} accepts at most {self._host.clients_max} connections")
         # A browser adds Origin to every write of a page, and to every read whose answer the page could see. A page that
         # embeds a value instead is stopped by the response's headers. "none" stands for the address bar.
         if "Origin" in http.headers or http.headers.get("Sec-Fetch-Site", "none") != "none":
             raise errors.PermissionDenied("web pages may not use this API; call it from your server")
-        if not _is_own_host(host := http.headers.get("Host", "localhost"), self._hosts):
-            reason = f"this node does not serve the host {host[:260]!r}; allow the name, without a port, by --api-host"
-            raise HttpError(errors.BadRequest(reason), 421)
+        if not _is_own_host(name := http.headers.get("Host", "localhost"), self._names):
+            problem = f"this {self._host.role} does not serve the host {name[:260]!r}"
+            raise HttpError(errors.BadRequest(f"{problem}; allow the name, without a port, by --api-host"), 421)
 
     async def _log_in(self, authorization: str | None) -> None:
         """A proxy may send several users' requests over one connection, so a login lasts only for the same header."""
@@ -291,10 +269,10 @@ class Connection(web.RequestHandler):
                     scheme = ""
                 if scheme.lower() != "basic":
                     raise errors.AuthenticationFailed(_LOGIN)
-                await self._dispatcher.log_in(session, user.decode(errors="replace"), password)
+                await self._host.log_in(session, user.decode(errors="replace"), password)
                 self._authorization = authorization
-        if (refusal := self._dispatcher.policy.check_session(session, Access.USER)) is not None:
-            self._dispatcher.count_request("login", refusal.status)
+        if (refusal := self._host.check_login(session)) is not None:
+            self._host.count_request("login", refusal.status)
             is_anonymous = refusal.status == errors.AuthenticationFailed.status
             raise errors.AuthenticationFailed(_LOGIN) if is_anonymous else error_of(refusal)
 
@@ -304,7 +282,7 @@ class Connection(web.RequestHandler):
             raise HttpError(errors.BadRequest("a body is stored as it is, so it cannot be compressed"), 415)
         if "Content-Range" in http.headers:
             raise errors.BadRequest("a value is written as a whole, so it cannot have a Content-Range")
-        body, partial_requests = bytearray(), self._dispatcher.partial_requests
+        body, partial_requests = bytearray(), self._host.partial_requests
         self._ticks_left = _REQUEST_TICKS
         try:
             is_waiting = http.version >= HttpVersion11 and http.headers.get("Expect", "").lower() == "100-continue"
@@ -327,4 +305,4 @@ class Connection(web.RequestHandler):
         raise errors.OutOfLimits(f"the body has more than {bytes_max} bytes")
 
     def _evict(self) -> None:
-        self._end(HttpError(errors.Overloaded(self._dispatcher.partial_requests.reason)))
+        self._end(HttpError(errors.Overloaded(self._host.partial_requests.reason)))

@@ -15,7 +15,7 @@ from paxoskv.core.errors import BadRequest
 from paxoskv.core.units import DURATION_EXAMPLES, TTL_S_MAX, parse_duration
 from paxoskv.server.api.preconditions import Preconditions, parse_version
 from paxoskv.server.api.responses import HttpError
-from paxoskv.server.api.schema import ID, KEY, ROUTES, Route
+from paxoskv.server.api.schema import ID, KEY, LOCK, ROUTES, Route
 from paxoskv.server.auth.session import Session
 from paxoskv.wire.client import TIMEOUT_MS_MAX
 
@@ -52,7 +52,7 @@ class Request:
         self.key = self.query.get("key") or _decode(rest if has_key else "")
         for name in (*_CONDITIONS, ID) if http.method not in ("GET", "HEAD") else ():
             if name in self._headers and name not in self.route.parameters:
-                raise BadRequest(f"this route cannot honour {name}; use a check action")
+                raise BadRequest(f"this route cannot honour {name}" + "; use a check action" * (self.route is not LOCK))
 
     def _text(self, name: str) -> str | None:
         if name.islower():
@@ -72,10 +72,12 @@ class Request:
             raise BadRequest(f"{name} must be an integer from {low} to {high}")
         return default if text is None else int(text)
 
-    def seconds(self, name: str, default: float, high: float = _WAIT_S_MAX) -> float:
+    def seconds(self, name: str, default: float, high: float = _WAIT_S_MAX, allows_zero: bool = False) -> float:
         """Read a duration."""
         text = self._text(name)
         seconds = default if text is None else parse_duration(text)
+        if allows_zero and seconds == 0:
+            return 0
         if seconds is None or (text is not None and not 0 < seconds <= high):
             raise BadRequest(f"{name} must be a duration such as {DURATION_EXAMPLES}, above 0 and up to {high:.0f} s")
         return seconds

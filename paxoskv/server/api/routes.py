@@ -1,4 +1,4 @@
-"""Turns requests into operations of the dispatcher, and their results into responses."""
+"""Turns requests into operations of the host, and their results into responses."""
 
 import asyncio
 import contextlib
@@ -19,16 +19,14 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation, after, next_limit, prefix_end
 from paxoskv.core.text import value_fields
 from paxoskv.server.api import schema
+from paxoskv.server.api.host import Host, Services
 from paxoskv.server.api.preconditions import next_attempt_id
 from paxoskv.server.api.request import Request
 from paxoskv.server.api.responses import TTL, Absent, HttpError, respond, respond_json, version_headers
-from paxoskv.server.clients.request_policy import error_of, refusal
 from paxoskv.server.future_target import FutureTarget, raise_if_error
-from paxoskv.server.monitoring import probes
-from paxoskv.server.monitoring.health import judge
-from paxoskv.server.monitoring.own_view import own_view
-from paxoskv.server.node import Node
+from paxoskv.server.refusals import error_of, refusal
 from paxoskv.wire import transaction_json
+from paxoskv.wire.net.machine import current_machine
 
 # Each attempt with an id takes an entry in the key's result table, so many would evict the results of other writes.
 _ATTEMPTS_MAX: Final = 3
@@ -48,9 +46,8 @@ _OLD_ID: Final = (
 class Routes:
     """Has a method for each `schema.Route`. They raise PaxosKVError and HttpError."""
 
-    def __init__(self, node: Node) -> None:
-        self._context, self._dispatcher, self._watches = node.context, node.dispatcher, node.watches
-        self._peers, self._driver = node.peers, node.driver
+    def __init__(self, host: Host, services: Services) -> None:
+        self._host, self._services = host, services
 
     async def get(self, request: Request) -> web.Response:
         """Read a key. After a wait it is read again, so every answer is an ordinary linearizable read."""
@@ -61,7 +58,7 @@ class Routes:
         if seen is None:
             result = await self._run(request, Operation(GET, request.key))
         else:
-            async with self._watches.long_poll():
+            async with self._services.long_poll():
                 result = await self._read_after_change(request, seen, wait_s)
         version, headers = result.version, version_headers(result.version)
         if not isinstance(result.value, bytes):
@@ -81,7 +78,7 @@ class Routes:
         del result  # Each waiting client would hold a copy of the value.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
-                await self._watches.wait_for_change(request.session, request.key, seen)
+                await self._services.wait_for_change(request.session, request.key, seen)
         return await self._run(request, Operation(GET, request.key))
 
     async def put(self, request: Request) -> web.Response:
@@ -92,8 +89,8 @@ class Routes:
                 raise errors.BadRequest("give ttl or keep_ttl, not both")
             operation.expiry = operations.KEEP
         lifetime_ms = request.lifetime_ms()
-        if self._dispatcher.check(operation, request.session) is None:  # Otherwise it is refused without its body.
-            operation.argument = await request.read_body(self._dispatcher.value_bytes_max)
+        if self._host.check(operation, request.session) is None:  # Otherwise it is refused without its body.
+            operation.argument = await request.read_body(self._host.value_bytes_max)
         else:
             await self._refuse(request, operation, _TIME_UNKNOWN)
         result = await self._run(request, operation, lifetime_ms)
@@ -116,16 +113,16 @@ class Routes:
         prefix, keys_only = request.query.get("prefix", b""), request.flag("keys_only")
         limit = wanted = request.integer("limit", 1, PAGE_KEYS_MAX, schema.LIMIT_DEFAULT)
         start: bytes | None = max(prefix, request.query.get("start", b""))
-        if max(len(prefix), len(start or b"")) > self._dispatcher.key_bytes_max + 1:
+        if max(len(prefix), len(start or b"")) > self._host.key_bytes_max + 1:
             raise errors.BadRequest("prefix and start cannot be longer than a key")
         items: list[Item] = []
-        give_up_at = self._dispatcher.now() + request.timeout_s()
+        give_up_at = self._host.now() + request.timeout_s()
         while start is not None:
             page = ScanOperation(start, prefix_end(prefix), keys_only, limit=wanted)
-            raise_if_error(await self._submit(request, page, lambda: self._dispatcher.scan(page, request.session)))  # noqa: B023
+            raise_if_error(await self._submit(request, page, lambda: self._host.scan(page, request.session)))  # noqa: B023
             items, wanted = page.items[:limit], next_limit(wanted, 0, limit)
             start = after(items[-1].key) if len(page.items) > limit else page.following
-            if items or self._dispatcher.now() > give_up_at:
+            if items or self._host.now() > give_up_at:
                 break
         following = None if start is None else "/v1/keys?" + urlencode(request.query | {"start": start})
         return self._admit(respond_json({"items": [self._describe(item) for item in items], "next": following}))
@@ -133,7 +130,7 @@ class Routes:
     def _admit(self, response: web.Response, may_have_written: bool = False) -> web.Response:
         """Return a response if there is room for it. JSON can take six bytes for each byte of a value."""
         assert isinstance(response.body, bytes)
-        self._dispatcher.admit_reply(len(response.body), may_have_written)
+        self._host.admit_reply(len(response.body), may_have_written)
         return response
 
     def _describe(self, item: Item) -> dict[str, object]:
@@ -144,7 +141,7 @@ class Routes:
 
     async def txn(self, request: Request) -> web.Response:
         """Run a transaction."""
-        write_id, limit = request.retry(), transaction.bytes_max(self._dispatcher.value_bytes_max)
+        write_id, limit = request.retry(), transaction.bytes_max(self._host.value_bytes_max)
         actions = transaction_json.read_actions(await request.read_body(2 * limit))
         if not actions:
             request.timeout_s()  # Refuses a malformed parameter.
@@ -153,7 +150,7 @@ class Routes:
         operation = Operation(TRANSACTION, carried.keys()[0], transaction.encode_request(carried))
         operation.retry = write_id if writes else b""
         _bind_id(operation, actions)
-        begin = self._dispatcher.submit_transaction
+        begin = self._host.submit_transaction
         result = await self._submit(request, operation, lambda: begin(operation, request.session))
         _raise_if_error(result, operation, writes)
         try:
@@ -167,46 +164,60 @@ class Routes:
         results = [each | {"version": str(each["version"])} for each in described["results"]]
         return self._admit(respond_json({"results": results}), writes)
 
+    async def lock(self, request: Request) -> web.Response:
+        """Wait for a lock, and hand it to the caller, with the transactions that renew and release it."""
+        lifetime_ms = request.lifetime_ms() or 1000 * schema.LOCK_TTL_S_DEFAULT
+        wait_s = request.seconds("wait", schema.WAIT_S_DEFAULT, allows_zero=True)
+        label = await request.read_body(schema.LABEL_BYTES_MAX)
+        try:
+            grant = await self._services.acquire_lock(request.key, label, lifetime_ms / 1000, wait_s)
+        except errors.LockTimeout as error:
+            raise HttpError(error, 503 if error.retryable else 409) from None
+        key = value_fields(request.key, "key")
+        check = {"op": "check"} | key | value_fields(grant.value)
+        renew, release = {"op": "expire"} | key | {"ttl": lifetime_ms / 1000}, {"op": "delete"} | key
+        answer = {"token": str(grant.token), "valid_for": int(1000 * grant.valid_s) / 1000, "check": check}
+        return respond_json(answer | {"renew": [check, renew], "release": [check, release]})
+
     async def id(self, request: Request) -> web.Response:
         """Return an operation id with the cluster's time, so that the client's clock does not matter."""
-        bits = self._context.clocks.estimate_ms() << 80 | self._context.machine.rng.getrandbits(80)
+        bits = self._host.estimate_ms() << 80 | current_machine().rng.getrandbits(80)
         bits = bits & ~(0xF << 76 | 0x3 << 62) | 7 << 76 | 0x2 << 62  # The version and the variant.
         return respond(200, {}, str(uuid.UUID(int=bits)).encode(), "text/plain")
 
     async def health(self, request: Request) -> web.Response:
-        """Answer a load balancer. It has no login, so it is told nothing about the cluster."""
-        if await probes.check_node(self._dispatcher, judge(own_view(self._context, self._peers, self._driver))):
-            raise errors.Unavailable("this node cannot serve requests; `paxoskv health` shows why")
+        """Answer a load balancer."""
+        await self._services.check_health()
         return respond(200, {}, b"ok\n", "text/plain")
 
     async def openapi(self, request: Request) -> web.Response:
         """Describe the API."""
-        return respond_json(schema.openapi_document())
+        return respond_json(schema.openapi_document(has_locks=self._host.role == "gateway"))
 
     def _seconds_until(self, expires_at: int) -> float:
-        return max(expires_at - self._context.clocks.estimate_ms(), 0) / 1000
+        return max(expires_at - self._host.estimate_ms(), 0) / 1000
 
     def _submit(self, request: Request, operation: Operation, send: Callable[[], None]) -> "asyncio.Future[Result]":
-        future: asyncio.Future[Result] = self._context.loop.create_future()
-        operation.deadline, operation.reply = self._dispatcher.now() + request.timeout_s(), (_FUTURES, future)
+        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        operation.deadline, operation.reply = self._host.now() + request.timeout_s(), (_FUTURES, future)
         send()
         return future
 
     async def _refuse(self, request: Request, operation: Operation, error: Result) -> None:
-        """Raise the error of an ordinary check, or else this one. The dispatcher counts it."""
-        refuse = self._dispatcher.refuse
+        """Raise the error of an ordinary check, or else this one. The host counts it."""
+        refuse = self._host.refuse
         raise_if_error(await self._submit(request, operation, lambda: refuse(operation, request.session, error)))
 
     async def _run(self, request: Request, operation: Operation, lifetime_ms: int | None = None) -> Result:
         """Return the result of an operation on one key, if it has succeeded."""
-        dispatcher = self._dispatcher
+        host = self._host
         if operation.retry:
             _bind_id(operation, (operation.argument, operation.expiry, lifetime_ms, request.preconditions()))
         if lifetime_ms is not None:
-            if not dispatcher.knows_time():
+            if not host.knows_time():
                 await self._refuse(request, operation, _TIME_UNKNOWN)
-            operation.expiry = dispatcher.wall_ms() + lifetime_ms
-        result = await self._make_attempts(request, operation)
+            operation.expiry = host.wall_ms() + lifetime_ms
+        result = await self._make_attempts(request, operation, lifetime_ms)
         _raise_if_error(result, operation, operation.kind != GET)
         if result.status != OK:
             raise _failure(result)
@@ -214,20 +225,22 @@ class Routes:
             raise HttpError(errors.BadRequest(_REUSED_ID), 422)
         return result
 
-    async def _make_attempts(self, request: Request, operation: Operation) -> Result:
+    async def _make_attempts(self, request: Request, operation: Operation, lifetime_ms: int | None) -> Result:
         """Return the last attempt's result, and leave its condition in `operation`. See `preconditions`."""
-        dispatcher, write_id = self._dispatcher, operation.retry
-        deadline = dispatcher.now() + request.timeout_s()
+        host, write_id = self._host, operation.retry
+        deadline = host.now() + request.timeout_s()
         for _ in range(_ATTEMPTS_MAX):
-            future: asyncio.Future[Result] = self._context.loop.create_future()
+            future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
             # An engine keeps its state in an operation, so each attempt needs a new one.
-            attempt = Operation(operation.kind, operation.key, operation.argument, operation.condition, deadline)
-            attempt.expiry, attempt.reply, attempt.retry = operation.expiry, (_FUTURES, future), write_id
-            dispatcher.submit([attempt], request.session)
+            attempt = operations.expiring_operation(
+                operation.kind, operation.key, operation.argument, operation.condition, operation.expiry, lifetime_ms
+            )
+            attempt.deadline, attempt.reply, attempt.retry = deadline, (_FUTURES, future), write_id
+            host.submit([attempt], request.session)
             result = await future
             if not (_has_failed_condition(result) and request.preconditions().allows(result.version)):
                 return result
-            if dispatcher.now() >= deadline:
+            if host.now() >= deadline:
                 raise errors.Unavailable("the key kept changing while its entity tags were compared; try again")
             operation.condition = request.preconditions().condition_after(result.version)
             write_id = next_attempt_id(write_id)

@@ -12,6 +12,9 @@ ID: Final = "Idempotency-Key"
 LIMIT_DEFAULT: Final = 100
 WAIT_S_DEFAULT: Final = 25
 """With the reads before and after it, a wait must end before HAProxy's usual 50 s and nginx's 60 s."""
+LOCK_TTL_S_DEFAULT: Final = 10
+LABEL_BYTES_MAX: Final = 4096
+"""Limit on the label of a lock's holder, which each renewal and each fenced write repeats."""
 
 _Json = dict[str, Any]
 _TEXT: Final = {"type": "string"}
@@ -29,7 +32,7 @@ _PARAMETERS: Final[dict[str, tuple[_Json, str]]] = {
     "keep_ttl": (_FLAG, "Keep the key's time to live, which a put otherwise removes."),
     "by": ({"type": "integer", "minimum": INTEGER_MIN, "maximum": INTEGER_MAX}, "The amount to add. The default is 1."),
     "changed_from": (_VERSION, "Wait until the key has another version than this. An absent key has version 0."),
-    "wait": (_DURATION, f"With changed_from: answer after this time in any case. The default is {WAIT_S_DEFAULT} s."),
+    "wait": (_DURATION, f"The longest wait, with changed_from or for a lock. The default is {WAIT_S_DEFAULT} s."),
     "prefix": (_TEXT, "List only the keys that begin with these bytes."),
     "start": (_TEXT, "Skip the keys before this one."),
     "limit": ({"type": "integer", "minimum": 1, "maximum": PAGE_KEYS_MAX}, f"The default is {LIMIT_DEFAULT} keys."),
@@ -99,6 +102,14 @@ _RESULT: Final = _object(
     length={"type": "integer", "description": "For append: the value's new length."},
 )
 _RESULTS: Final = _object("results", results=_list_of("ActionResult"))
+_GRANT: Final = _object(
+    "token valid_for check renew release",
+    token=_VERSION | {"description": "The fencing token. It exceeds those of all earlier holders."},
+    valid_for={"type": "number", "description": "The seconds for which the lock was still valid when this was sent."},
+    check=_reference("Action"),
+    renew=_list_of("Action") | {"description": "The transaction that restarts the lock's time to live."},
+    release=_list_of("Action") | {"description": "The transaction that releases the lock."},
+)
 _ERROR: Final = _object(
     "error message definite",
     error=_TEXT | {"description": "The native error code."},
@@ -134,6 +145,8 @@ class Route(NamedTuple):
 _WRITE: Final = ["If-Match", "If-None-Match", ID, "timeout"]
 _READ: Final = ["If-Match", "If-None-Match", "changed_from", "wait", "timeout"]
 _LIST: Final = ["prefix", "start", "limit", "keys_only", "timeout"]
+LOCK: Final = Route("lock", "Wait for a lock, and take it", ["ttl", "wait"], (200,), (JSON, _GRANT), (BYTES, _BINARY))
+"""Only a gateway serves this route."""
 ROUTES: Final[dict[str, dict[str, Route]]] = {
     f"/v1/kv/{KEY}": {
         "GET": Route("get", "Read a key, or wait for it to change", _READ, (200, 304), (BYTES, _BINARY)),
@@ -145,6 +158,7 @@ ROUTES: Final[dict[str, dict[str, Route]]] = {
     "/v1/txn": {
         "POST": Route("txn", "Apply all actions or none", [ID, "timeout"], (200,), (JSON, _RESULTS), (JSON, _ACTIONS))
     },
+    f"/v1/lock/{KEY}": {"POST": LOCK},
     "/v1/id": {"GET": Route("id", f"Get a new value for {ID}", [], (200,), ("text/plain", _UUID7))},
     "/v1/health": {
         "GET": Route("health", "Check that this node can serve", [], (200,), ("text/plain", _TEXT), needs_login=False)
@@ -153,7 +167,7 @@ ROUTES: Final[dict[str, dict[str, Route]]] = {
 }
 
 
-def openapi_document() -> _Json:
+def openapi_document(has_locks: bool = False) -> _Json:
     """Describe the API in OpenAPI 3.1."""
     return {
         "openapi": "3.1.0",
@@ -161,6 +175,7 @@ def openapi_document() -> _Json:
         "paths": {
             path: {method.lower(): _describe(path, route) for method, route in routes.items()}
             for path, routes in ROUTES.items()
+            if has_locks or LOCK not in routes.values()
         },
         "security": [{}, {"user": []}],
         "components": {"securitySchemes": {"user": {"type": "http", "scheme": "basic"}}, "schemas": _SCHEMAS},
@@ -179,6 +194,7 @@ def _describe(path: str, route: Route) -> _Json:
     success: _Json = {"description": "Success"}
     if KEY in path:
         parameters.append({"name": "key", "in": "path", "required": True, "schema": _TEXT | {"minLength": 1}})
+    if KEY in path and route is not LOCK:
         success["headers"] = {"ETag": {"schema": _TAG}, VERSION: {"schema": _VERSION}, TTL: {"schema": _DURATION}}
     responses = {str(status): success | content(route.returns if status == 200 else None) for status in route.statuses}
     error = content((JSON, _reference("Error")))

@@ -11,9 +11,9 @@ import msgspec
 from paxoskv.core import errors, operations
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
-from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.server.refusals import error_of
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.pauses import ABANDONED, Sender

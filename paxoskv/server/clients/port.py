@@ -2,12 +2,12 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
-from typing import Final, Protocol, cast
+from typing import Final, cast
 
 from paxoskv.core.errors import Overloaded, ProtocolError
 from paxoskv.server.auth.login import LOGIN_S_MAX
 from paxoskv.server.clients.connection import ClientConnection
+from paxoskv.server.connections import Connections
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.lifecycle.resources import extra_peer_files
@@ -21,34 +21,20 @@ from paxoskv.wire.security.tls_stream import HANDSHAKE_RECORD
 # A few connections over the limit get time to reveal their protocol, so that the error can be sent in it.
 # Those of `paxoskv health` and `paxoskv status` are served instead.
 _EXCESS_GRACE_S: Final = 1.0
-_EXCESS_MAX: Final = 32
 _HELLO_BYTES_MAX: Final = 4096
 _DISCONNECT_S_MAX: Final = 1.0
 
 
-class HttpConnection(Protocol):
-    """A connection of the HTTP API."""
-
-    def leave(self) -> "asyncio.Future[None]":
-        """Answer the request that has begun, and disconnect. The future resolves when that is done."""
-
-    def abort(self) -> None:
-        """Close at once."""
-
-
-class Clients:
+class Clients(Connections):
     """Tracks all connections on the client port, and those of the HTTP API, which share its limit."""
 
     def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
+        super().__init__(dispatcher, Sessions(context.options.redis_serial, context.options.script_worker))
         self.undetected: dict[ProtocolDetector, None] = {}
-        self.excess: dict[object, Callable[[], None]] = {}
-        """The connections that arrived over the limit, oldest first, each with the function that closes it."""
         self._status_only: set[ClientConnection] = set()
-        self.http: dict[HttpConnection, None] = {}
         self._context = context
         self._dispatcher = dispatcher
         self._native: dict[ClientConnection, None] = {}
-        self._redis = Sessions(context.options.redis_serial, context.options.script_worker)
         self._leader_hint = 0
         self._disconnected = asyncio.Event()
         self._files = dispatcher.clients_max
@@ -59,30 +45,14 @@ class Clients:
         self._dispatcher.clients_max = max(self._files - extra_peer_files(len(self._context.cluster_map.members)), 1)
 
     @property
-    def limit(self) -> int:
-        """The number of connections from which further clients are refused."""
-        return self._dispatcher.clients_max
-
-    @property
     def count(self) -> int:
         """The number of open connections."""
-        return len(self.undetected) + len(self._native) + len(self._redis.connections) + len(self.http)
-
-    @property
-    def free_connections(self) -> int:
-        """How many more connections the node has file descriptors for."""
-        return self._dispatcher.clients_max + _EXCESS_MAX - self.count
+        return len(self.undetected) + len(self._native) + len(self.redis.connections) + len(self.http)
 
     @property
     def is_over_limit(self) -> bool:
         """Whether the newest client must be refused. Connections that only read the status take no client's place."""
         return self.count - len(self._status_only) > self.limit
-
-    def add_excess(self, connection: object, close: Callable[[], None]) -> None:
-        """Track a connection over the limit. The oldest gives way, so that idle ones cannot keep a health check out."""
-        self.excess[connection] = close
-        if self.free_connections < 0:
-            self.excess.pop(next(iter(self.excess)))()
 
     def accept(self) -> "ProtocolDetector":
         """Create the protocol for a new connection."""
@@ -90,7 +60,7 @@ class Clients:
 
     def open_redis(self) -> RedisConnection:
         """Create the protocol for a Redis client."""
-        return RedisConnection(self._dispatcher, self._redis)
+        return RedisConnection(self._dispatcher, self.redis)
 
     def open_native(self, is_excess: bool = False) -> ClientConnection:
         """Create the protocol for a native client."""
@@ -132,8 +102,7 @@ class Clients:
 
     async def wait_disconnected(self) -> None:
         """Give clients time to disconnect. Closing first would leave the outcome of unread requests unknown."""
-        leaving = [connection.leave() for connection in list(self._redis.connections)]
-        leaving += [each.leave() for each in list(self.http)]
+        leaving = self.leave()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DISCONNECT_S_MAX):
                 while self._native:
@@ -147,11 +116,7 @@ class Clients:
             native.close()
         for detector in list(self.undetected):
             detector.close()
-        for redis in list(self._redis.connections):
-            redis.close()
-        for http in list(self.http):
-            http.abort()
-        await self._redis.executor.close()
+        await self.close_front_ends()
 
 
 class ProtocolDetector(asyncio.Protocol):

@@ -13,23 +13,11 @@ from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.refusals import STOPPING, refusal
 
 # Without a condition, these reveal nothing about the value. All other operations need the read right.
 _BLIND_WRITES: Final = (operations.PUT, operations.DELETE, operations.EXPIRE)
 
-
-def refusal(error: type[errors.PaxosKVError], reason: str) -> Result:
-    """Return the result that makes a client raise `error`."""
-    return Result(error.status, reason.encode(), 0)
-
-
-def error_of(result: Result) -> errors.PaxosKVError:
-    """Return the exception for a result with an error status."""
-    reason = result.value.decode(errors="replace") if isinstance(result.value, bytes) else ""
-    return errors.BY_STATUS[result.status](reason)
-
-
-STOPPING: Final = refusal(errors.ShuttingDown, "the node is stopping; use another one")
 _STALE_USERS: Final = refusal(errors.Unavailable, "the node cannot reach a majority to confirm users and rights")
 _NO_TRANSACTIONS: Final = refusal(
     errors.Unavailable, "transactions are not enabled until all nodes are upgraded and have been up together"

@@ -18,10 +18,10 @@ from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, STAND_BY, WAIT, W
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.quorum_check import QuorumCheck
-from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
+from paxoskv.server.refusals import error_of
 
 WATCHES_MAX: Final = 100_000
 """The limit on watches, and the separate one on standbys, which must not displace a watch."""

@@ -9,14 +9,16 @@ import resource
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server.config import ClusterConfig
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire.net.loops import fallback_reason
 from paxoskv.wire.net.names import Name
+
+if TYPE_CHECKING:  # A gateway uses this module, and need not load the configuration's parser.
+    from paxoskv.server.config import ClusterConfig
 
 BURST: Final = 64
 """Maximum number of connections that a port accepts at once."""
@@ -171,7 +173,7 @@ def _has_left_machine(host: str) -> bool:
     return False
 
 
-def is_loopback_only(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
+def is_loopback_only(config: "ClusterConfig", number: int, bound: Sequence[Address]) -> bool:
     """Whether this node's host name resolves only to loopback, as on Debian, while its peers are on other hosts."""
     name = config.node(number).listen_peer.host
     return (
@@ -193,7 +195,7 @@ async def listen(address: Address, factory: Callable[[], asyncio.Protocol], what
             return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
         return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
     except OSError as error:
-        setting = f"--listen-{what}" if what == "http" else f"listen_{what} in cluster.toml, or --listen-{what}"
+        setting = ("" if what in ("http", "redis") else f"listen_{what} in cluster.toml, or ") + f"--listen-{what}"
         # Resolver error codes are not errno values.
         if isinstance(error, socket.gaierror):
             wait = "start it again when a name server answers, or " if error.errno == socket.EAI_AGAIN else ""

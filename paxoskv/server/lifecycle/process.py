@@ -70,7 +70,7 @@ class _RealProcess:
             assert isinstance(storage, SqliteStorage)
             await start_http(node, storage, options.listen_http)
         if options.listen_api is not None:
-            from paxoskv.server.api.connection import start_api
+            from paxoskv.server.api.on_node import start_api
 
             await start_api(node, options.listen_api)
         context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))

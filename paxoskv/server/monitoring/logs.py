@@ -53,9 +53,9 @@ class Log(ABC):
 
 
 class NodeLog(Log):
-    """The log of one node, on standard error."""
+    """The log of one node, on standard error. A gateway has the word "gateway" in place of a node id."""
 
-    def __init__(self, node: int, level: str) -> None:
+    def __init__(self, node: int | str, level: str) -> None:
         self._node = node
         self._levels = LEVELS[LEVELS.index(level) :]
         self._descriptor = sys.stderr.fileno()

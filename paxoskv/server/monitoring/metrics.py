@@ -1,23 +1,17 @@
 """Exports a node's plain counters to Prometheus. They are read on the event loop, so each scrape is consistent."""
 
 import sys
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import accumulate
 from typing import Any, Final
 
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
-from prometheus_client.utils import floatToGoString
 
-from paxoskv.core.errors import BY_STATUS
+from paxoskv.server.monitoring.families import buckets, labelled, render, request_metrics, scalar
 from paxoskv.server.monitoring.health import Health
-from paxoskv.server.monitoring.histogram import BOUNDS_S, Histogram
+from paxoskv.server.monitoring.histogram import Histogram
 from paxoskv.server.monitoring.requests import RequestStats
-
-CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 # Name, path in the status, and help. Names that end in _total are counters. Each mode has only some of the paths.
 SCALARS: Final = (
@@ -67,7 +61,6 @@ SCALARS: Final = (
     ("raft_applied_index", "raft.applied_index", "Highest log index applied on this node."),
 )
 _DISK_STATES: Final = ("ok", "full", "hangs", "behind")
-_BUCKET_LABELS: Final = (*map(floatToGoString, BOUNDS_S), "+Inf")
 
 
 @dataclass(eq=False)
@@ -81,79 +74,62 @@ class Scrape(Collector):
 
     def render(self) -> bytes:
         """Return the node's and the process's metrics in the text format."""
-        registry = CollectorRegistry()
-        registry.register(self)
-        ProcessCollector(registry=registry)
-        return generate_latest(registry)
+        return render(self)
 
     def collect(self) -> Iterator[Metric]:
         """Yield the node's metrics."""
         names = ("cluster", "node", "mode", "build", "release")
-        yield _labelled("node_info", "The node's identity.", names, {tuple(str(self.status[n]) for n in names): 1})
+        yield labelled("node_info", "The node's identity.", names, {tuple(str(self.status[n]) for n in names): 1})
         for name, path, text in SCALARS:
             section, _, field = path.rpartition(".")
             values = self.status.get(section, {}) if section else self.status
             if field in values:
-                yield _scalar(name, text, values[field] or 0)
+                yield scalar(name, text, values[field] or 0)
         text = "Memory blocks that Python has allocated. Unlike resident memory, this excludes freed heap."
-        yield _scalar("python_blocks", text, sys.getallocatedblocks())
-        yield from self._collect_requests()
+        yield scalar("python_blocks", text, sys.getallocatedblocks())
+        yield from request_metrics(self.requests)
         yield from self._collect_disk()
         yield from self._collect_cluster()
         yield from self._collect_clocks()
         yield from self._collect_findings()
         yield self._collect_lag()
 
-    def _collect_requests(self) -> Iterator[Metric]:
-        counts: Counter[tuple[str, str]] = Counter()
-        for (operation, status), count in self.requests.counts.items():
-            counts[operation, BY_STATUS[status].code if status in BY_STATUS else "ok"] += count
-        yield _labelled("requests_total", "Answered client operations.", ("operation", "result"), counts)
-        latency = HistogramMetricFamily(
-            "paxoskv_request_duration_seconds", "Time from parsing an operation to its result.", labels=["operation"]
-        )
-        for operation, histogram in self.requests.latency.items():
-            latency.add_metric([operation], _buckets(histogram), histogram.sum_s)
-        yield latency
-
     def _collect_disk(self) -> Iterator[Metric]:
         text = "Time to make a batch of journal rows durable."
-        yield HistogramMetricFamily("paxoskv_commit_duration_seconds", text, _buckets(self.commits), self.commits.sum_s)
+        yield HistogramMetricFamily("paxoskv_commit_duration_seconds", text, buckets(self.commits), self.commits.sum_s)
         states = {(state,): state == self.status["disk"] for state in _DISK_STATES}
-        yield _labelled("disk_state", "Whether the disk is in this state.", ("state",), states)
+        yield labelled("disk_state", "Whether the disk is in this state.", ("state",), states)
         total, available = self.status["disk_size_bytes"], self.status["disk_available_bytes"]
         if total is not None and available is not None:
-            yield _scalar("disk_size_bytes", "Size of the data directory's file system.", total)
-            yield _scalar("disk_available_bytes", "Free space on the data directory's file system.", available)
+            yield scalar("disk_size_bytes", "Size of the data directory's file system.", total)
+            yield scalar("disk_available_bytes", "Free space on the data directory's file system.", available)
 
     def _collect_cluster(self) -> Iterator[Metric]:
         text = "Further node failures that every slot survives. Negative without a quorum."
-        yield _scalar("tolerated_failures", text, self.health.tolerated_failures)
-        yield _scalar("members", "Members of the cluster.", len(self.health.members))
+        yield scalar("tolerated_failures", text, self.health.tolerated_failures)
+        yield scalar("members", "Members of the cluster.", len(self.health.members))
         enabled = {(name,): name in self.status["features"] for name in self.status["capabilities"]}
-        yield _labelled("feature_enabled", "Whether the cluster has enabled this feature.", ("feature",), enabled)
+        yield labelled("feature_enabled", "Whether the cluster has enabled this feature.", ("feature",), enabled)
         peers = self.status["peers"].items()
         up = {(node,): peer["state"] == "up" for node, peer in peers}
-        yield _labelled("peer_up", "Whether the peer is connected and responds.", ("peer",), up)
+        yield labelled("peer_up", "Whether the peer is connected and responds.", ("peer",), up)
         for fate in ("sent", "dropped"):
             frames = {(node,): peer[f"{fate}_frames"] for node, peer in peers}
-            yield _labelled(f"peer_{fate}_frames_total", f"Frames for the peer that were {fate}.", ("peer",), frames)
+            yield labelled(f"peer_{fate}_frames_total", f"Frames for the peer that were {fate}.", ("peer",), frames)
         for own in self.status["membership"]["members"]:
             if own["id"] == self.status["node"]:
-                yield _scalar("slots_ratio", "Fraction of all slots assigned to this node.", own["share"])
-                yield _scalar("move_progress_ratio", "This node's progress in the current move.", own["progress"])
-                yield _scalar("move_copied_keys", "Keys that this node has copied in this move.", own["copied_keys"])
+                yield scalar("slots_ratio", "Fraction of all slots assigned to this node.", own["share"])
+                yield scalar("move_progress_ratio", "This node's progress in the current move.", own["progress"])
+                yield scalar("move_copied_keys", "Keys that this node has copied in this move.", own["copied_keys"])
 
     def _collect_clocks(self) -> Iterator[Metric]:
         clock = self.status["clock"]
-        yield _scalar("time_known", "Whether this node knows the cluster time.", clock["known"])
+        yield scalar("time_known", "Whether this node knows the cluster time.", clock["known"])
         own = {} if clock["offset_s"] is None else {(): clock["offset_s"]}
-        yield _labelled("clock_offset_seconds", "This node's system clock minus the cluster time.", (), own)
+        yield labelled("clock_offset_seconds", "This node's system clock minus the cluster time.", (), own)
         offsets = {(node,): peer["clock_offset_s"] for node, peer in self.status["peers"].items()}
         known = {labels: offset for labels, offset in offsets.items() if offset is not None}
-        yield _labelled(
-            "peer_clock_offset_seconds", "The peer's system clock minus the cluster time.", ("peer",), known
-        )
+        yield labelled("peer_clock_offset_seconds", "The peer's system clock minus the cluster time.", ("peer",), known)
 
     def _collect_lag(self) -> Metric:
         if self.status["mode"] == "raft":
@@ -161,28 +137,12 @@ class Scrape(Collector):
         else:
             name, text = "lag_keys", "Estimated keys that a lagging member has yet to compare or receive."
         estimates = {(str(each.node),): each.lag_entries or each.lag_keys for each in self.health.members}
-        return _labelled(name, text, ("member",), {labels: count for labels, count in estimates.items() if count})
+        return labelled(name, text, ("member",), {labels: count for labels, count in estimates.items() if count})
 
     def _collect_findings(self) -> Iterator[Metric]:
         found = {(each.kind, each.severity, str(each.node or "")): 1 for each in self.health.findings}
         text = "A health finding about a member, or about the cluster if the member is empty."
-        yield _labelled("finding", text, ("kind", "severity", "member"), found)
+        yield labelled("finding", text, ("kind", "severity", "member"), found)
         if (end := self.status["certificate_expires_at"]) is not None:
             text = "When this node's certificate or its CA expires, in seconds since the Unix epoch."
-            yield _scalar("certificate_expiry_timestamp_seconds", text, end)
-
-
-def _scalar(name: str, text: str, value: float) -> Metric:
-    return _labelled(name, text, (), {(): value})
-
-
-def _labelled(name: str, text: str, labels: tuple[str, ...], values: dict[Any, Any]) -> Metric:
-    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-    family = kind(f"paxoskv_{name}", text, labels=labels)
-    for label_values, value in values.items():
-        family.add_metric(label_values, value)
-    return family
-
-
-def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
-    return list(zip(_BUCKET_LABELS, accumulate(histogram.counts), strict=True))
+            yield scalar("certificate_expiry_timestamp_seconds", text, end)

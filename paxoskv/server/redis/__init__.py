@@ -6,7 +6,7 @@ A command passes through these modules:
     parser       bytes to commands
     pipeline     checks a command (`rights`, `validation`), runs its handler (`commands`) and keeps replies in order
     order        holds an operation back until earlier commands on its key allow it to start
-    host         the node, which executes operations
+    host         the node or gateway, which executes operations
     atomic       executes scripts, transactions and the commands that are atomic over several keys
     replies      results to bytes
 

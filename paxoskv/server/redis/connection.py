@@ -54,6 +54,8 @@ class RedisConnection(asyncio.Protocol):
         self._resume_scheduled = False
         self._leaving: _LingeringClose | None = None
         """Set while a stopping node waits for this connection's unfinished commands."""
+        self._is_draining = False
+        """Whether the commands received so far still run, and further input is discarded."""
 
     # Called by asyncio.
 
@@ -68,7 +70,7 @@ class RedisConnection(asyncio.Protocol):
         self._sessions.connections[self] = None
 
     def data_received(self, data: bytes) -> None:
-        if self._pipeline.ended:
+        if self._pipeline.ended or self._is_draining:
             return
         self._gate.record_input(len(data), self._refuse_anonymous)
         self._sender.record_read(len(data))
@@ -128,9 +130,19 @@ class RedisConnection(asyncio.Protocol):
 
     def leave(self) -> "asyncio.Future[None]":
         """Answer the commands that have begun, then disconnect. The future resolves when that is done."""
-        lingering = self._leaving = _LingeringClose()
+        lingering = self._leaving = self._leaving or _LingeringClose()
         if self._pipeline.pending():
             self._sessions.executor.interrupt()
+        self._try_leave()
+        return lingering.closed
+
+    def drain(self) -> "asyncio.Future[None]":
+        """Like `leave`, but for a host that still executes operations: run all commands that have been received.
+
+        Later commands get no reply and have no effect, so a client may resend them on its next connection.
+        """
+        lingering = self._leaving = _LingeringClose()
+        self._is_draining = True
         self._try_leave()
         return lingering.closed
 
@@ -146,11 +158,12 @@ class RedisConnection(asyncio.Protocol):
         pipeline, lingering = self._pipeline, self._leaving
         if lingering is None:
             return
-        while pipeline.queued and not pipeline.pending() and self._socket.is_writable and not pipeline.ended:
+        runs_input = self._is_draining and not self._host.stopping
+        while pipeline.queued and not (runs_input or pipeline.pending() or pipeline.ended) and self._socket.is_writable:
             self.run_slot()  # The host is stopping, so the commands get an error that is safe to retry.
         transport = self._socket.transport
         is_open = transport is not None and not transport.is_closing()
-        if is_open and pipeline.pending():
+        if is_open and (pipeline.pending() or (runs_input and self._has_waiting_input())):
             return
         self._leaving = None
         if transport is None or not is_open:

@@ -1,4 +1,4 @@
-"""The interface between the Redis-compatible API and its node."""
+"""The interface between the Redis-compatible API and its host: a node's dispatcher, or a gateway."""
 
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
@@ -26,7 +26,15 @@ class Log(Protocol):
 
 
 class Host(Protocol):
-    """The node that executes the operations of Redis commands."""
+    """Executes the operations of Redis commands. Where this says "node", a gateway answers for itself."""
+
+    @property
+    def role(self) -> str:
+        """The word for the host in error messages: "node" or "gateway"."""
+
+    @property
+    def expires_keys(self) -> bool:
+        """Whether `expiry_ms` is reliable enough to delete a stored key. A gateway leaves that to the nodes."""
 
     @property
     def id(self) -> int:
@@ -133,7 +141,8 @@ class Host(Protocol):
         """Queue operations whose `reply` is `(connection, waiter)`.
 
         The host later calls `connection.completed(waiter, result)` for each, and then `connection.flush()` if that
-        returned True. It calls neither before `submit` returns. The steps of a larger request are not counted.
+        returned True. It calls neither before `submit` returns. A session's writes to one key take effect in the order
+        of their submission. The steps of a larger request are not counted.
         """
 
     def refuse(self, operation: Operation, session: Session, error: Result) -> None:

@@ -3,7 +3,7 @@
 Redis runs commands serially. Here that would cost a quorum round trip each, so they run concurrently under three rules:
 
 - Commands on one key keep their order, so a client reads its own writes. Unconditional writes are still submitted
-  together, because the engine applies them in submission order. Consecutive blocked reads share one operation.
+  together, because the host applies them in submission order. Consecutive blocked reads share one operation.
   Consecutive scripts and transactions share a commit: the first holds the key, and its batch takes the blocked ones
   along. Those that it does not finish stay blocked, so none loses its place or spends its timeout on the wait.
 - Commands on different keys with the same hash tag run one after another.
@@ -22,7 +22,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
+from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation, TimedOperation
 from paxoskv.core.results import Result
 from paxoskv.core.slots import hash_tag
 from paxoskv.server.redis.atomic.job import Job
@@ -58,16 +58,16 @@ class Order:
         self._connection = connection
         self._calls = calls
         self._host = host
-        self._waiting_since_ms: dict[SingleCall, int] = {}
-        """Wall-clock time at which each call with a relative expiry was blocked."""
+        self._blocked_ttls: set[SingleCall] = set()
+        """The blocked calls that set a TTL. It must start when they do."""
 
     def add(self, call: SingleCall, now: float) -> None:
         """Start the newest call, or block it on its key."""
         self._add_tag(call.key)
         if call.key in self.blocked or not self._try_acquire(call, now):
             self.blocked.setdefault(call.key, deque()).append(call)
-            if call.has_ttl:
-                self._waiting_since_ms[call] = self._host.wall_ms()
+            if isinstance(call.operation, TimedOperation):
+                self._blocked_ttls.add(call)
 
     def defer(self, call: SingleCall) -> None:
         """Run a job again when it may delete its key. It keeps the key meanwhile."""
@@ -146,11 +146,11 @@ class Order:
 
     def _start(self, call: SingleCall, waiting: SingleCall | list[SingleCall], now: float) -> None:
         operation = call.operation
-        if call.has_ttl and call in self._waiting_since_ms:
+        if isinstance(operation, TimedOperation) and call in self._blocked_ttls:
+            self._blocked_ttls.remove(call)
             assert operation.expiry is not None
             # The time falls to its lower bound when it becomes unknown.
-            waited_ms = max(self._host.wall_ms() - self._waiting_since_ms.pop(call), 0)
-            operation.expiry = min(operation.expiry + waited_ms, EXPIRY_MAX)
+            operation.expiry = max(operation.expiry, min(self._host.wall_ms() + operation.lifetime_ms, EXPIRY_MAX))
         operation.deadline = now + OPERATION_S_MAX
         operation.reply = (self._connection, waiting)
         if isinstance(operation, Job):

@@ -160,6 +160,7 @@ class Pipeline:
         now = self._session.last_command_at = self._host.now()
         room = min(self._calls_max, calls_max) - len(self._calls)
         started = 0
+        self._validator.read_limits()
         allows_fast_path = self._allows_fast_path()
         while queued and started < room and not self.ended and self._task is None:
             if not (allows_fast_path and self._try_fast_path(queued[0], now)):

@@ -27,7 +27,7 @@ def check_command(session: Session, spec: Command) -> None:
         raise CommandError(f"NOPERM the '{spec.name}' command needs the admin right")
     if spec.name in _RUNS_LUA:
         if not session.host.runs_scripts:
-            raise CommandError("ERR scripts are turned off on this node (--no-scripts)")
+            raise CommandError(f"ERR scripts are turned off on this {session.host.role} (--no-scripts)")
         if not access.may_run_scripts:
             raise CommandError("NOPERM this user may not run scripts")
 

@@ -12,8 +12,13 @@ class Validator:
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self.key_bytes_max = host.key_bytes_max
-        self.value_bytes_max = host.value_bytes_max
+        self.key_bytes_max = self.value_bytes_max = 0
+        self.read_limits()
+
+    def read_limits(self) -> None:
+        """Take the host's current limits. Those of a gateway change when it reaches its cluster."""
+        self.key_bytes_max = self._host.key_bytes_max
+        self.value_bytes_max = self._host.value_bytes_max
 
     def check_keys(self, keys: Sequence[bytes]) -> None:
         for key in keys:

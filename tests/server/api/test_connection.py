@@ -30,16 +30,13 @@ async def settle():
 
 
 def connect(routes):
-    node = Mock(clients=Mock(http={}, excess={}, is_over_limit=False))
-    node.context.loop = asyncio.get_running_loop()
-    node.context.pauses = Pauses()
-    node.dispatcher = Mock(key_bytes_max=10, clients_max=10, output_budget=OutputBudget(1000), stopping=False)
-    node.dispatcher.partial_requests = PartialRequests(print)
-    node.dispatcher.policy.check_session.return_value = None
+    host = Mock(key_bytes_max=10, clients_max=10, output_budget=OutputBudget(1000), stopping=False, pauses=Pauses())
+    host.partial_requests = PartialRequests(print)
+    host.check_login.return_value = None
     transport = Mock(asyncio.Transport, **{"is_closing.return_value": False, "get_write_buffer_size.return_value": 0})
     transport.get_extra_info.return_value = None
     transport.close.side_effect = lambda: transport.is_closing.configure_mock(return_value=True)
-    connection = Connection(node, routes, frozenset(["localhost"]))
+    connection = Connection(host, Mock(http={}, excess={}, is_over_limit=False), routes, frozenset(["localhost"]))
     connection.connection_made(transport)
     return connection, transport
 

@@ -11,7 +11,7 @@ from harness.rules import Rules
 
 from paxoskv.core import retry
 from paxoskv.core.address import Address
-from paxoskv.server.api.connection import start_api
+from paxoskv.server.api.on_node import start_api
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])

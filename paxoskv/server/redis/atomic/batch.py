@@ -14,7 +14,17 @@ from typing import Final
 
 from paxoskv.core import errors
 from paxoskv.core.guard_operations import Write
-from paxoskv.core.operations import CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, TRANSACTION, Operation
+from paxoskv.core.operations import (
+    CONDITION_FAILED,
+    DELETE,
+    ERROR_STATUS_MIN,
+    GET,
+    OK,
+    PUT,
+    TRANSACTION,
+    Operation,
+    expiring_operation,
+)
 from paxoskv.core.results import Result
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import DEFERRED, Job
@@ -132,7 +142,7 @@ class JobBatch:
                 keys = self._jobs[0].program.keys
                 mark_present(watched, [key for key in keys if states[key].value is not None or key in response.writes])
             deletions = {key: Write(None) for key, state in found.items() if states[key] is not state}
-            return Response(response.replies, deletions | response.writes)
+            return Response(response.replies, deletions | response.writes, response.lifetimes_ms)
         return Response([_TIMED_OUT], {})
 
     def _awaits_cluster(self) -> bool:
@@ -169,16 +179,17 @@ class JobBatch:
             if not response.writes:
                 return results
             # A failed condition returns the key's state, so the next round needs no read.
-            current = await self._execute(self._write(response.writes[key], current), self._deadline + _GRACE_S)
+            current = await self._execute(self._write(response, current), self._deadline + _GRACE_S)
             if current.status != CONDITION_FAILED:
                 return results if current.status < ERROR_STATUS_MIN else [current] * len(results)
             conflicts += 1
         return []
 
-    def _write(self, state: Write, read: Result) -> Operation:
+    def _write(self, response: Response, read: Result) -> Operation:
+        key, state = self._key, response.writes[self._key]
         if state.value is None:
-            return Operation(DELETE, self._key, condition=read.version)
-        return Operation(PUT, self._key, state.value, read.version, expiry=state.expires_at)
+            return Operation(DELETE, key, condition=read.version)
+        return expiring_operation(PUT, key, state.value, read.version, state.expires_at, response.lifetimes_ms.get(key))
 
     async def _put_each(self, job: Job) -> Result:
         """Run an MSET that has waited for transactions in vain, like any MSET without them."""
@@ -250,9 +261,9 @@ class JobBatch:
     async def _evaluate_locked(self, locked: LockedStates, is_read_only: bool) -> layer.Outcome:
         states = {key: KeyCopy(each.value, each.expires_at, each.version) for key, each in locked.items()}
         # A locked value does not expire (X1). Only its deletion makes it absent for nodes with slower clocks too.
-        response = await self._evaluate(states, deletes_expired=not is_read_only)
+        response = await self._evaluate(states, deletes_expired=self._host.expires_keys and not is_read_only)
         self._replies = response.replies
-        return layer.Outcome(OK, b"", response.writes)
+        return layer.Outcome(OK, b"", response.writes, lifetimes_ms=response.lifetimes_ms)
 
 
 def _result_of(reply: bytes | Refusal | None) -> Result:

@@ -81,6 +81,8 @@ class Response(Struct, frozen=True):
     replies: list[bytes | Refusal | None]
     """None for a program that had no effect because it may not delete a key yet, or follows such a program."""
     writes: dict[bytes, Write]
+    lifetimes_ms: dict[bytes, int] = msgspec.field(default_factory=dict)
+    """For each written key whose expiry is a TTL from `Request.now_ms`, that TTL. See `TimedOperation`."""
 
 
 def frame(message: Request | Response) -> bytearray:

@@ -15,7 +15,7 @@ from typing import BinaryIO, Final, cast
 import msgspec
 
 from paxoskv.core.guard_operations import Write
-from paxoskv.core.operations import Operation, evaluate
+from paxoskv.core.operations import Operation, TimedOperation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import bytes_max
 from paxoskv.server.redis import replies
@@ -111,6 +111,8 @@ class Draft:
     def __init__(self, request: Request) -> None:
         self.states = dict(request.states)
         """The keys as the finished programs have left them."""
+        self.relative_expiries: set[int] = set()
+        """The expiry times that commands have computed from a TTL. RENAME and COPY can take them to other keys."""
         self._changes = _Changes()
         self._host = cast(Host, _FrozenHost(request))
         self._session = Session(self._host, Sessions(), address="", local_address="", is_isolated=True)
@@ -227,6 +229,8 @@ class Draft:
             if self._room < 0:
                 raise ReplyTooLarge
         if done.effect:
+            if isinstance(operation, TimedOperation):
+                self.relative_expiries.add(done.expires_at)
             has_expired = 0 < done.expires_at <= self._host.expiry_ms()
             state = KeyCopy(None, 0, None) if has_expired else KeyCopy(done.value, done.expires_at, None)
             changes.put(key, state)
@@ -249,7 +253,11 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
         if cpu_time() > stop_at or size > _BATCH_REPLY_BYTES:
             break
     writes = {key: Write(state.value, state.expires_at) for key, state in draft.states.items() if state.version is None}
-    return Response(finished, writes)
+    relative = draft.relative_expiries
+    lifetimes_ms = {
+        key: each.expires_at - request.now_ms for key, each in writes.items() if each.expires_at in relative
+    }
+    return Response(finished, writes, lifetimes_ms)
 
 
 def main() -> None:

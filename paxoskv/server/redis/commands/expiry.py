@@ -16,6 +16,7 @@ from paxoskv.core.operations import (
     OK,
     SOONER,
     Operation,
+    expiring_operation,
 )
 from paxoskv.core.results import Result
 from paxoskv.server.redis import replies
@@ -33,7 +34,7 @@ from paxoskv.server.redis.session import Session
 KEEPTTL: Final = b"KEEPTTL"
 PERSIST: Final = b"PERSIST"
 _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
-RELATIVE: Final = frozenset((b"EX", b"PX"))
+_RELATIVE: Final = frozenset((b"EX", b"PX"))
 FIRST_MS: Final = 1
 """The earliest expiry that an operation can carry."""
 
@@ -55,18 +56,19 @@ def lifetime_option(options: Sequence[bytes], at: int) -> tuple[bytes, bytes] | 
     return (unit, options[at + 1]) if unit in _UNITS_MS and at + 1 < len(options) else None
 
 
-def parse_expiry_option(session: Session, unit: bytes, text: bytes, name: str) -> int:
-    """Convert an expiry option, as in SET, to Unix milliseconds. Raises CommandError."""
+def parse_expiry_option(session: Session, unit: bytes, text: bytes, name: str) -> tuple[int, int | None]:
+    """Convert an expiry option, as in SET, to Unix milliseconds and, if relative, a lifetime. Raises CommandError."""
     number = integer(text)
     error_text = f"ERR invalid expire time in '{name}' command"
     if number <= 0 or number > INTEGER_MAX // _UNITS_MS[unit]:
         raise CommandError(error_text)
     number *= _UNITS_MS[unit]
-    if unit in RELATIVE:
-        number += current_time_ms(session)
-        if number > INTEGER_MAX:
-            raise CommandError(error_text)
-    return number
+    if unit not in _RELATIVE:
+        return number, None
+    expiry = current_time_ms(session) + number
+    if expiry > INTEGER_MAX:
+        raise CommandError(error_text)
+    return expiry, number
 
 
 def _condition(options: Sequence[bytes]) -> int | None:
@@ -87,8 +89,10 @@ def _condition(options: Sequence[bytes]) -> int | None:
     return NO_EXPIRY if b"NX" in given else HAS_EXPIRY if b"XX" in given else None
 
 
-def parse_expire_time(session: Session, text: bytes, name: str, unit_ms: int = 1, relative: bool = True) -> int:
-    """Convert an EXPIRE argument to Unix milliseconds, possibly in the past. Raises CommandError."""
+def _parse_expire_time(
+    session: Session, text: bytes, name: str, unit_ms: int, relative: bool
+) -> tuple[int, int | None]:
+    """Convert an EXPIRE argument as `parse_expiry_option` does. The time may be in the past. Raises CommandError."""
     number = integer(text)
     error_text = f"ERR invalid expire time in '{name}' command"
     if not INTEGER_MIN <= number * unit_ms <= INTEGER_MAX:
@@ -97,10 +101,10 @@ def parse_expire_time(session: Session, text: bytes, name: str, unit_ms: int = 1
     if relative:
         now_ms = current_time_ms(session)
         if number > 0:  # Otherwise the key must expire at once, also for a node whose lower bound is behind.
-            number += now_ms
-        if number > INTEGER_MAX:
-            raise CommandError(error_text)
-    return max(number, FIRST_MS)
+            if now_ms + number > INTEGER_MAX:
+                raise CommandError(error_text)
+            return now_ms + number, number
+    return max(number, FIRST_MS), None
 
 
 def _done(result: Result, protocol: int) -> bytes:
@@ -111,8 +115,8 @@ def _expire(name: str, unit_ms: int, relative: bool) -> Callable[[Session, Argum
     def handler(session: Session, arguments: Arguments) -> SingleCall:
         key, text, *options = arguments
         condition = _condition(options)
-        expiry = parse_expire_time(session, text, name, unit_ms, relative)
-        return SingleCall(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done, relative)
+        expiry, lifetime_ms = _parse_expire_time(session, text, name, unit_ms, relative)
+        return SingleCall(expiring_operation(EXPIRE, key, None, condition, expiry, lifetime_ms), _done)
 
     return handler
 

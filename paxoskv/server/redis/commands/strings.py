@@ -18,6 +18,7 @@ from paxoskv.core.operations import (
     TAKE,
     VALUE_TOO_LARGE,
     Operation,
+    expiring_operation,
     range_argument,
 )
 from paxoskv.core.results import Result
@@ -25,7 +26,6 @@ from paxoskv.server.redis import replies
 from paxoskv.server.redis.commands.expiry import (
     KEEPTTL,
     PERSIST,
-    RELATIVE,
     TimeUnknown,
     lifetime_option,
     parse_expiry_option,
@@ -128,12 +128,11 @@ def set_(session: Session, arguments: Arguments) -> SingleCall:
         else:
             raise CommandError(SYNTAX_ERROR)
         at += 1
+    lifetime_ms: int | None = None
     if lifetime is not None:
-        expiry = parse_expiry_option(session, *lifetime, "set")
-    has_ttl = lifetime is not None and lifetime[0] in RELATIVE
-    if returns:
-        return SingleCall(Operation(SWAP, key, value, condition, expiry=expiry), value_reply, has_ttl)
-    return SingleCall(Operation(PUT, key, value, condition, expiry=expiry), _ok_or_null, has_ttl)
+        expiry, lifetime_ms = parse_expiry_option(session, *lifetime, "set")
+    operation = expiring_operation(SWAP if returns else PUT, key, value, condition, expiry, lifetime_ms)
+    return SingleCall(operation, value_reply if returns else _ok_or_null)
 
 
 @command("setnx", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Sets a key if it does not exist.", "key value")
@@ -153,8 +152,8 @@ def setnx(session: Session, arguments: Arguments) -> SingleCall:
 )
 def setex(session: Session, arguments: Arguments) -> SingleCall:
     key, lifetime, value = arguments
-    expiry = parse_expiry_option(session, b"EX", lifetime, "setex")
-    return SingleCall(Operation(PUT, key, value, expiry=expiry), ok_reply, has_ttl=True)
+    expiry, lifetime_ms = parse_expiry_option(session, b"EX", lifetime, "setex")
+    return SingleCall(expiring_operation(PUT, key, value, None, expiry, lifetime_ms), ok_reply)
 
 
 @command(
@@ -169,8 +168,8 @@ def setex(session: Session, arguments: Arguments) -> SingleCall:
 )
 def psetex(session: Session, arguments: Arguments) -> SingleCall:
     key, lifetime, value = arguments
-    expiry = parse_expiry_option(session, b"PX", lifetime, "psetex")
-    return SingleCall(Operation(PUT, key, value, expiry=expiry), ok_reply, has_ttl=True)
+    expiry, lifetime_ms = parse_expiry_option(session, b"PX", lifetime, "psetex")
+    return SingleCall(expiring_operation(PUT, key, value, None, expiry, lifetime_ms), ok_reply)
 
 
 @command(
@@ -207,7 +206,7 @@ def getex(session: Session, arguments: Arguments) -> SingleCall:
     if lifetime is None or any([each is None or each[0] != lifetime[0] for each in found]):
         raise CommandError(SYNTAX_ERROR)
     try:
-        expiry = parse_expiry_option(session, *lifetime, "getex")
+        expiry, lifetime_ms = parse_expiry_option(session, *lifetime, "getex")
     except TimeUnknown:
         raise
     except CommandError as error:
@@ -217,7 +216,7 @@ def getex(session: Session, arguments: Arguments) -> SingleCall:
             Operation(GET, key),
             lambda result, protocol: replies.null(protocol) if result.value is None else replies.error(text),
         )
-    return SingleCall(Operation(RENEW, key, expiry=expiry), value_reply, lifetime[0] in RELATIVE)
+    return SingleCall(expiring_operation(RENEW, key, None, None, expiry, lifetime_ms), value_reply)
 
 
 @command("mget", -2, "readonly fast", ALL_KEYS, "string", "1.0.0", "Returns the values of several keys.", "key...")

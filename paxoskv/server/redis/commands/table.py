@@ -60,15 +60,11 @@ class CommandCall:
 
 @final
 class SingleCall(CommandCall):
-    """A call with one operation. `finish` turns a successful result into the reply.
+    """A call with one operation. `finish` turns a successful result into the reply."""
 
-    `has_ttl` marks a relative expiry, which is extended by the time that the call is blocked.
-    """
+    __slots__ = ("finish", "key", "kind", "operation")
 
-    __slots__ = ("finish", "has_ttl", "key", "kind", "operation")
-
-    def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes], has_ttl: bool = False) -> None:
-        self.has_ttl = has_ttl
+    def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes]) -> None:
         self.stamp = 0.0
         self.reply = None
         self.silent = False
@@ -352,6 +348,8 @@ def failure(result: Result) -> bytes | None:
     """Return the error reply for a failed result, or None if the operation was evaluated."""
     if result.status < operations.ERROR_STATUS_MIN:
         return None
+    if result.status == errors.ValueUnavailable.status:  # Only a gateway resends writes, and so can lose a result.
+        return replies.error("UNKNOWN the command took effect once, but a node failed and its reply was not kept")
     # CLUSTERDOWN would make a cluster client reconnect to all nodes.
     code = "TRYAGAIN" if result is KEY_BUSY or result is ABANDONED else _CODES.get(result.status, "ERR")
     return replies.error(f"{code} {_reason(result)}")

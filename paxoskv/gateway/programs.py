@@ -1,0 +1,97 @@
+"""Commits the scripts and MULTI transactions that the Redis front end would give to a node's transaction layer.
+
+A node locks the keys, has its worker evaluate the program, and commits. A gateway does what `Client.transact` does: it
+reads the keys, usually under a hold, has its own worker evaluate the program, and commits the writes on condition that
+no key has changed. Evaluation has no side effects, so it is repeated after a conflict. The commit has an operation id,
+and so takes effect at most once.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from paxoskv.client.client import Client
+from paxoskv.client.results import Entry
+from paxoskv.client.transactions.execution import entry_of, execute
+from paxoskv.client.transactions.transact import Transact
+from paxoskv.core import errors
+from paxoskv.core.operations import DELETE, GET, PUT
+from paxoskv.core.results import Result
+from paxoskv.core.transaction import READ_BYTES_MAX, Action
+from paxoskv.gateway.relay import LAST_ATTEMPT_S, expiry_fields
+from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction, too_large
+
+_GRACE_S: Final = 1.0
+"""The last part of a transaction's time, in which no further evaluation starts. The front end has added it."""
+
+
+class _ExpiringEntry(Entry):
+    expires_at = 0
+
+
+class _Steps(Transact):
+    """The steps of `transact` under one deadline, because a Redis client resends a command that takes too long."""
+
+    def __init__(self, client: Client, transaction: Transaction, timeout_s: float) -> None:
+        super().__init__(client, transaction.keys, None, None, max(timeout_s - _GRACE_S, LAST_ATTEMPT_S))
+        self._ends_at = transaction.operation.deadline
+
+    def _request_s(self) -> float:
+        if (left_s := self._ends_at - self._machine.monotonic()) < LAST_ATTEMPT_S:
+            raise errors.Contended("")  # Every earlier commit has definitely failed.
+        return left_s
+
+    def _entry_of(self, result: Result) -> Entry:
+        entry = _ExpiringEntry(*entry_of(result))
+        entry.expires_at = result.expires_at
+        return entry
+
+    async def _get(self, key: bytes) -> Entry:
+        reply = await self._client._call((GET, key, None, None, None, None), self._request_s())
+        return self._entry_of(Result(*reply[:4]))
+
+
+async def commit_writes(client: Client, transaction: Transaction, timeout_s: float) -> Result:
+    """Run a transaction that reads nothing, such as an MSET. Its user may lack the read right. Raises PaxosKVError."""
+    outcome = await _evaluate(transaction, {})
+    await execute(client, _actions_of(outcome), {}, timeout_s, wants_results=False)
+    return Result(outcome.status, outcome.value, 0)
+
+
+async def commit_program(client: Client, transaction: Transaction, timeout_s: float) -> Result:
+    """Run a transaction that needs the state of its keys. Raises PaxosKVError."""
+    steps = _Steps(client, transaction, timeout_s)
+    try:
+        while True:
+            workspace = await steps.begin()
+            if len(workspace.snapshot) < len(transaction.keys):
+                outcome = too_large("read", READ_BYTES_MAX, transaction.remedy)
+                return Result(outcome.status, outcome.value, 0)
+            states: dict[bytes, FoundKey] = {}
+            for key, entry in workspace.snapshot.items():
+                assert isinstance(entry, _ExpiringEntry)
+                workspace.record_read(key, entry)
+                states[key] = FoundKey(entry.value, entry.version, entry.expires_at, 0)
+            outcome = await _evaluate(transaction, states)
+            for action in _actions_of(outcome):
+                workspace.write(action)
+            if await steps.commit():
+                return Result(outcome.status, outcome.value, 0)
+    finally:
+        steps.end()
+
+
+async def _evaluate(transaction: Transaction, states: Mapping[bytes, FoundKey]) -> Outcome:
+    evaluated: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+    transaction.evaluate(states, lambda outcome: None if evaluated.done() else evaluated.set_result(outcome))
+    return await evaluated
+
+
+def _actions_of(outcome: Outcome) -> list[Action]:
+    lifetimes_ms = outcome.lifetimes_ms or {}
+    return [
+        Action(DELETE, key)
+        if write.value is None
+        else Action(PUT, key, write.value, None, *expiry_fields(write.expires_at, lifetimes_ms.get(key)))
+        for key, write in outcome.writes.items()
+    ]
