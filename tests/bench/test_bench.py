@@ -367,3 +367,13 @@ def test_the_idle_benchmark_follows_a_filled_cluster(tmp_path: Path) -> None:
     run("bench.idle", "--quick", "--keys", "500", "--json", str(tmp_path / "figures.json"))
     *_, last = json.loads((tmp_path / "figures.json").read_text()).values()
     assert last["since the last write"]["value"] > 0
+
+
+@pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is not installed")
+def test_the_gateway_is_compared_with_direct_calls(tmp_path: Path) -> None:
+    path = tmp_path / "figures.json"
+    run("bench.gateway", "--quick", "--json", str(path))
+    written = json.loads(path.read_text())
+    assert written.pop("Failed or doubled")["gateway"] == {"value": 0}
+    assert len(written) == 8
+    assert all(cell["value"] > 0 for row in written.values() for cell in row.values())
