@@ -88,7 +88,7 @@ async def _count_by_redis(port: int, tally: _Tally, stop: asyncio.Event) -> None
 
 async def _increment(kv: paxoskv.Client, key: str) -> int | None:
     try:
-        return await kv.incr(key)
+        return (await kv.incr(key)).value
     except paxoskv.PaxosKVError:
         return None
 
