@@ -24,6 +24,8 @@ _REFRESH_S: Final = 1.0
 _RETRY_S: Final = 0.1
 _CLOCK_SAMPLES: Final = 3
 """A delay can only make a clock reading early, so the latest of this many readings is the best."""
+_STEP_MS: Final = 250
+"""A reading that is earlier by more than this is taken for a corrected clock, and replaces the others."""
 _ROUNDING_MS: Final = 2
 """The node's clock and the event loop's both count whole milliseconds."""
 _FOUNDING_S: Final = 3.0
@@ -110,6 +112,14 @@ class ClusterView:
         """Estimate it rather too late, so that the TTL which a key reports is not more than it was given."""
         return int(1000 * self._loop.time() + self._offset_ms + self._delay_ms)
 
+    def passed_ms(self) -> int:
+        """Return a time that has passed, unless two nodes are wrong. A script deletes a key that expires before it.
+
+        Without enough nodes, that is the earliest time that an expiry can be.
+        """
+        times = [each.time_ms(self._loop.time()) for each in self._connections()]
+        return min(times) if len(times) >= min(len(self._router.links), 2) else 1
+
     def _connections(self) -> list[Connection]:
         return [link.connection for link in self._router.links if link.usable and link.connection is not None]
 
@@ -124,13 +134,14 @@ class ClusterView:
         self.key_bytes_max = max([hello.key_bytes_max for hello in hellos])
         self.value_bytes_max = max([hello.value_bytes_max for hello in hellos])
         self._has_transactions = self._router.has_feature(features.TRANSACTIONS)
-        if not self._offsets_ms:
-            self._read_clocks()
+        self._read_clocks()
 
     def _read_clocks(self) -> None:
         """Take the median, because a node that does not know the cluster's time reports its own system clock."""
         if connections := sorted(self._connections(), key=lambda each: each.clock_offset_ms):
             median = connections[len(connections) // 2]
+            if median.clock_offset_ms < self._offset_ms - _STEP_MS:
+                self._offsets_ms.clear()
             self._offsets_ms.append(median.clock_offset_ms)
             self._offset_ms = max(self._offsets_ms)
             self._delay_ms = 1000 * median.probes.round_trip_s + _ROUNDING_MS

@@ -123,7 +123,7 @@ class GatewayHost:
         return self._cluster.latest_ms()
 
     def expiry_ms(self) -> int:
-        return self._cluster.earliest_ms()
+        return self._cluster.passed_ms()
 
     def estimate_ms(self) -> int:
         return self._cluster.earliest_ms()

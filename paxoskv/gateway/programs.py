@@ -38,7 +38,8 @@ class _Steps(Transact):
 
     def _request_s(self) -> float:
         if (left_s := self._ends_at - self._machine.monotonic()) < LAST_ATTEMPT_S:
-            raise errors.Contended("")  # Every earlier commit has definitely failed.
+            # Every earlier commit has definitely failed.
+            raise errors.Overloaded("no time was left to commit the script or transaction; nothing was changed")
         return left_s
 
     def _entry_of(self, result: Result) -> Entry:

@@ -29,6 +29,7 @@ from paxoskv.core.operations import ERROR_STATUS_MIN, INCR, INTEGER_OVERFLOW, OK
 from paxoskv.core.results import Result
 from paxoskv.gateway.relay import LAST_ATTEMPT_S, Relay, Then, operands_of
 from paxoskv.server.auth.session import Session
+from paxoskv.server.redis.host import AFTER_DOUBT
 from paxoskv.server.refusals import refusal
 
 _RUN_KINDS: Final = frozenset(
@@ -43,9 +44,6 @@ _RUN_BYTES_MAX: Final = 64 * 1024
 """Keeps a run below the size limit of a transaction in every cluster."""
 _REFUSALS: Final = (errors.BadRequest.status, errors.PermissionDenied.status)
 _TOO_LATE: Final = refusal(errors.Overloaded, "earlier writes to this key took too long; nothing was changed")
-_AFTER_DOUBT: Final = refusal(
-    errors.Unavailable, "not sent, because an earlier write to this key has an unknown outcome; nothing was changed"
-)
 _MALFORMED: Final = refusal(errors.OutcomeUnknown, "a node sent a malformed answer")
 
 
@@ -97,7 +95,7 @@ class _Line:
         if result.status == errors.OutcomeUnknown.status:
             # That write may still take effect, and would then do so after these.
             while self.waiting:
-                self._order.answer(self.waiting.popleft(), _AFTER_DOUBT)
+                self._order.answer(self.waiting.popleft(), AFTER_DOUBT)
         asyncio.get_running_loop().call_soon(self._send_next)
 
     def _send_next(self) -> None:

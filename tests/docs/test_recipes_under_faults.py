@@ -27,6 +27,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from paxoskv.core.limits import Retention
+from paxoskv.tools.local.gateway import LocalGateway
 from paxoskv.tools.local.launcher import api_address
 
 pytestmark = pytest.mark.cluster("paxos", "raft", private=True, api=True)
@@ -35,6 +36,7 @@ one_mode = pytest.mark.parametrize("cluster", ["paxos"], indirect=True)
 HTTP = "docs/guides/http.md"
 RECIPES = "docs/guides/http-recipes.md"
 REDIS = "docs/guides/use-a-redis-client.md"
+GATEWAY = "docs/guides/any-language.md"
 COORDINATE = "docs/guides/coordinate.md"
 TUTORIAL = "docs/tutorial.md"
 API = "docs/reference/python-api.md"
@@ -94,6 +96,23 @@ def run_node(program, ports):
     command = [require_program("node", "nodejs"), "--input-type=module"]
     program = with_ports(with_patient_calls(program), ports)
     return subprocess.check_output(command, input=program, text=True, timeout=TIMEOUT_S)
+
+
+@one_mode
+def test_the_gateways_lock_recipe_writes_once_with_a_frozen_node_and_with_lost_replies(cluster, nodes, kv, tmp_path):
+    recipe = example(GATEWAY, "lock/locks/report")
+    with losing_replies(client_ports(nodes), b"reports") as (ports, lost):
+        gateway = LocalGateway([f"127.0.0.1:{port}" for port in ports], tmp_path / "gateway.log", os.environ)
+        gateway.start()
+        try:
+            program = recipe.replace("8080", str(gateway.api.port))
+            assert run_node(program, ports) == "wrote report 1\n"
+            assert lost
+            with paused(cluster, nodes[0].id):
+                assert run_node(program, ports) == "wrote report 2\n"
+        finally:
+            gateway.kill()
+    assert_stored(kv, {"locks/report": None, "reports": b"2"})
 
 
 def assert_console(block, ports, folder, functions=None):

@@ -166,9 +166,11 @@ class RedisConnection(asyncio.Protocol):
         if is_open and (pipeline.pending() or (runs_input and self._has_waiting_input())):
             return
         self._leaving = None
+        # A connection that drains discards its input, so the time of its last command says nothing.
+        is_idle = not self._is_draining and self._host.now() - self._session.last_command_at > _IDLE_S
         if transport is None or not is_open:
             lingering.connection_lost(None)
-        elif self._host.now() - self._session.last_command_at > _IDLE_S and not self._socket.backlog_bytes():
+        elif is_idle and not self._socket.backlog_bytes():
             transport.close()
             lingering.connection_lost(None)
         else:

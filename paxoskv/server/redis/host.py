@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
+from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -15,6 +16,10 @@ from paxoskv.wire.net.partial_requests import PartialRequests
 from paxoskv.wire.net.pauses import Pauses
 
 TIME_POLL_S: Final = 0.01
+AFTER_DOUBT: Final = Result(
+    errors.Unavailable.status, b"an earlier write to this key has an unknown outcome, so this command was not sent", 0
+)
+"""A gateway's write with an unknown outcome may wait at any node, and take effect after the commands behind it (G1)."""
 
 
 class Log(Protocol):

@@ -188,6 +188,15 @@ class Order:
             oldest = self.blocked[call.key].popleft()
             assert oldest is call, "followers finish in order"
 
+    def take_blocked(self, call: SingleCall) -> Iterable[SingleCall]:
+        """Remove and return the calls that wait for the key which this call holds. None of them has started."""
+        job = call.operation
+        if isinstance(job, Job) and job.program.follows is not None:
+            return ()  # It does not hold the key. The job that it has followed finishes after it, in the same way.
+        blocked = self.blocked.pop(call.key, ())
+        self._blocked_ttls.difference_update(blocked)
+        return blocked
+
     def share(self, reads: list[SingleCall], result: Result) -> list[SingleCall]:
         """Return the reads that get this result. Each reply copies the value, so large values serve fewer reads."""
         value = result.value

@@ -40,7 +40,7 @@ from paxoskv.server.redis.commands.table import (
 )
 from paxoskv.server.redis.commands.transactions import NOT_QUEUED, abort, enqueue
 from paxoskv.server.redis.cursors import CursorLookup
-from paxoskv.server.redis.host import TIME_POLL_S
+from paxoskv.server.redis.host import AFTER_DOUBT, TIME_POLL_S
 from paxoskv.server.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
 from paxoskv.server.redis.parser import DISCARDED
 from paxoskv.server.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
@@ -65,6 +65,7 @@ _TAG_START: Final = ord("{")
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
 _HTTP: Final = frozenset((b"post", b"host:"))
+_UNKNOWN: Final = errors.OutcomeUnknown.status
 _ERROR: Final = ord("-")
 _NO_RESULT: Final = Result(0, None, 0)
 _ABANDONED: Final = "stopped before completion: the client closed or half-closed the connection"
@@ -464,6 +465,9 @@ class Pipeline:
             reply = waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
             if len(reply) > SMALL_REPLY_BYTES:
                 waiter.reply = self._admit_reply(waiter, reply, waiter.kind != GET)
+            if result.status == _UNKNOWN and self._host.role == "gateway":
+                for blocked in self._order.take_blocked(waiter):
+                    blocked.reply = failure(AFTER_DOUBT)
             self._order.finish(waiter)
         elif isinstance(waiter, list):
             for read in self._order.share(waiter, result):
