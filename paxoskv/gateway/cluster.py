@@ -1,7 +1,8 @@
 """What a gateway knows of its cluster: the limits, the time, the rights of its login, and whether it can be reached.
 
-None of this is needed for safety. The nodes check every request's size and rights, and start every TTL. The copies here
-let the front ends refuse a command as a whole, and in the same words as a node.
+The nodes check every request's size and its rights to the keys, and start every TTL. The copies here let the front ends
+refuse a command as a whole, and in the same words as a node. Only the gateway can apply a ban on scripts, or keep
+FLUSHALL to admins, because the nodes see just their reads and writes.
 """
 
 import asyncio
@@ -86,6 +87,8 @@ class ClusterView:
         """By how much a reading of the cluster's time may be late."""
         self._connected_at = math.inf
         self._has_transactions = True
+        self._is_healthy = True
+        """The outcome of the latest health check."""
         self._problem: str | None = None
         """The error code that was logged last, or an empty string if the cluster was reached."""
         self._router.on_reroute = self._read_handshakes
@@ -115,10 +118,11 @@ class ClusterView:
     def passed_ms(self) -> int:
         """Return a time that has passed, unless two nodes are wrong. A script deletes a key that expires before it.
 
-        Without enough nodes, that is the earliest time that an expiry can be.
+        Without enough nodes, that is the earliest time that an expiry can be. It is never after `latest_ms`, or a key
+        with a new TTL would seem to have expired.
         """
         times = [each.time_ms(self._loop.time()) for each in self._connections()]
-        return min(times) if len(times) >= min(len(self._router.links), 2) else 1
+        return min(*times, self.earliest_ms()) if len(times) >= min(len(self._router.links), 2) else 1
 
     def _connections(self) -> list[Connection]:
         return [link.connection for link in self._router.links if link.usable and link.connection is not None]
@@ -198,6 +202,11 @@ class ClusterView:
         finally:
             for task in reads:
                 task.cancel()
+        if self._is_healthy and error is not None:
+            self._log.warning("quorum read failed", error=error.code, reason=str(error))
+        elif error is None and not self._is_healthy:
+            self._log.info("quorum reads succeed again")
+        self._is_healthy = error is None
         return error
 
     async def _read(self, key: bytes) -> errors.PaxosKVError | None:

@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from paxoskv.client.client import Client
 from paxoskv.client.results import Entry
 from paxoskv.client.transactions.execution import entry_of, execute
@@ -23,6 +25,8 @@ from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction, too
 
 _GRACE_S: Final = 1.0
 """The last part of a transaction's time, in which no further evaluation starts. The front end has added it."""
+_READS_MAX: Final = 32
+"""Reads in flight, if the values do not fit into one answer. Each may return the largest value."""
 
 
 class _ExpiringEntry(Entry):
@@ -47,9 +51,16 @@ class _Steps(Transact):
         entry.expires_at = result.expires_at
         return entry
 
-    async def _get(self, key: bytes) -> Entry:
-        reply = await self._client._call((GET, key, None, None, None, None), self._request_s())
-        return self._entry_of(Result(*reply[:4]))
+    async def _read_separately(self, entries: dict[bytes, Entry]) -> None:
+        keys, room = list(self._declared), READ_BYTES_MAX
+        while keys and room >= 0:
+            window, keys, timeout_s = keys[:_READS_MAX], keys[_READS_MAX:], self._request_s()
+            reads = [self._client._call((GET, key, None, None, None, None), timeout_s) for key in window]
+            for key, reply in zip(window, await asyncio.gather(*reads, return_exceptions=True), strict=True):
+                if isinstance(reply, BaseException):
+                    raise reply
+                entries[key] = self._entry_of(Result(*reply[:4]))
+                room -= len(entries[key].value or b"")
 
 
 async def commit_writes(client: Client, transaction: Transaction, timeout_s: float) -> Result:
@@ -75,7 +86,8 @@ async def commit_program(client: Client, transaction: Transaction, timeout_s: fl
                 states[key] = FoundKey(entry.value, entry.version, entry.expires_at, 0)
             outcome = await _evaluate(transaction, states)
             for action in _actions_of(outcome):
-                workspace.write(action)
+                # The write takes the place of its key's check, so that the commit is no larger than on a node.
+                workspace.write(replace(action, condition=workspace.reads.pop(action.key).version))
             if await steps.commit():
                 return Result(outcome.status, outcome.value, 0)
     finally:

@@ -95,7 +95,7 @@ class Relay:
         """The number of operations for which the client has sent more than one copy."""
         self._loop, self._router, self._log = client._start(), client._router, log
         self._first_attempts = client._first_attempts
-        self._now = current_machine().monotonic
+        self.now = current_machine().monotonic
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     def send(self, operation: Operation, then: Then) -> None:
@@ -108,7 +108,7 @@ class Relay:
 
     def timeout_s(self, operation: Operation) -> float:
         """Return the time to an operation's deadline. It is rounded, because only equal timeouts share a lane."""
-        left_s = operation.deadline - self._now()
+        left_s = operation.deadline - self.now()
         return round(left_s, 1) if left_s > _ROUNDED_S_MIN else max(left_s, _SHORTEST_S)
 
     async def call(self, request: Request, timeout_s: float, given_id: bytes = b"") -> Result:

@@ -98,7 +98,7 @@ class Gateway:
         # These two import aiohttp, which is slow, so they come before any caller is accepted.
         accept_http = None if settings.api is None else self._prepare_api(settings.api)
         if settings.http is not None:
-            await self._start_monitoring(settings.http)
+            await self._prepare_monitoring(settings.http)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CONNECT_S):
                 await self.cluster.has_answered.wait()
@@ -106,6 +106,10 @@ class Gateway:
             await self._listen(settings.redis, partial(_NewRedisClient, self.host, self.connections), "redis")
         if settings.api is not None and accept_http is not None:
             await self._listen(settings.api, accept_http, "api")
+        # This port opens last, because Kubernetes starts the application as soon as its sidecar's probe passes.
+        if self._monitoring_port is not None:
+            await self._monitoring_port.open()
+            self._log.info("serving http", url=f"http://{settings.http}/")
 
     async def _check_pauses(self) -> None:
         while True:
@@ -121,14 +125,12 @@ class Gateway:
         self._spawn(time_requests(self.connections))
         return partial(Connection, self.host, self.connections, routes, frozenset([name.lower() for name in names]))
 
-    async def _start_monitoring(self, address: Address) -> None:
+    async def _prepare_monitoring(self, address: Address) -> None:
         from paxoskv.gateway.monitoring import GatewayMonitor
 
         self._monitor = GatewayMonitor(self.host, self.cluster, self.connections, self._client._router)
         await self._monitor.server.start()
         self._monitoring_port = Port(address, self._monitor.server.accept, "http", self._log, burst=SMALL_BURST)
-        await self._monitoring_port.open()
-        self._log.info("serving http", url=f"http://{address}/")
 
     async def _listen(self, place: Place, accept: Callable[[], asyncio.Protocol], what: str) -> None:
         if isinstance(place, Path):

@@ -25,7 +25,7 @@ class GatewayServices:
         return contextlib.nullcontext()
 
     async def wait_for_change(self, session: Session, key: bytes, version: int) -> None:
-        with _login_errors():
+        with _errors_of_a_node():
             async with self._client.watch(key) as watch:
                 async for event in watch:
                     if event.version != version:
@@ -36,7 +36,7 @@ class GatewayServices:
 
         A gateway cannot tell a frozen application from a busy one, so its renewals would keep a lock for ever.
         """
-        with _login_errors():
+        with _errors_of_a_node():
             acquisition = await Lock(self._client, key, ttl_s, wait_s, label)._take_key(hands_over=True)
         return Grant(*acquisition.hand_over())
 
@@ -47,8 +47,9 @@ class GatewayServices:
 
 
 @contextlib.contextmanager
-def _login_errors() -> Iterator[None]:
+def _errors_of_a_node() -> Iterator[None]:
+    """Raise the errors that other routes would give for a refused login or a key of the wrong size."""
     try:
         yield
-    except errors.AuthenticationFailed as error:
+    except (errors.AuthenticationFailed, errors.OutOfLimits) as error:
         raise error_of(result_of(error)) from None

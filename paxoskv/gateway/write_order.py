@@ -19,7 +19,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from paxoskv.client.requests.kinds import TransactionRequest
 from paxoskv.client.transactions.execution import decode_answer
@@ -29,7 +29,9 @@ from paxoskv.core.operations import ERROR_STATUS_MIN, INCR, INTEGER_OVERFLOW, OK
 from paxoskv.core.results import Result
 from paxoskv.gateway.relay import LAST_ATTEMPT_S, Relay, Then, operands_of
 from paxoskv.server.auth.session import Session
+from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.host import AFTER_DOUBT
+from paxoskv.server.redis.order import OPERATION_S_MAX
 from paxoskv.server.refusals import refusal
 
 _RUN_KINDS: Final = frozenset(
@@ -71,7 +73,7 @@ class WriteOrder:
 class _Line:
     """Exists while a connection has a request in flight on a key, or is about to send the next."""
 
-    __slots__ = ("_may_sum", "_name", "_order", "_run_max", "waiting")
+    __slots__ = ("_extended_until", "_may_sum", "_name", "_order", "_run_max", "waiting")
 
     def __init__(self, order: WriteOrder, name: tuple[Session, bytes]) -> None:
         self.waiting: deque[Operation] | None = None
@@ -80,19 +82,25 @@ class _Line:
         self._name = name
         self._run_max = _RUN_MAX
         """The limit for the next run."""
+        self._extended_until = 0.0
+        """The earliest deadline of the next request. A line that moves is slow, but must not time out."""
         self._may_sum = True
         """False once a sum has overflowed. A run then finds the increment that does."""
 
     def finish_write(self, write: Operation, result: Result) -> None:
         self._order.answer(write, result)
-        self._continue(result)
+        self._continue(result, write.deadline)
 
-    def _continue(self, result: Result) -> None:
-        """Go on after the request in flight has ended with this result."""
+    def _continue(self, result: Result, deadline: float) -> None:
+        """Go on after the request in flight, which had this deadline, has ended with this result."""
         if not self.waiting:
             del self._order.lines[self._name]
             return
-        if result.status == errors.OutcomeUnknown.status:
+        # A result after the deadline has waited through a pause of the gateway. The caller may have given up by now.
+        if result.status < ERROR_STATUS_MIN and (now := self._order.relay.now()) < deadline:
+            if _is_awaited(self.waiting[0]):
+                self._extended_until = now + OPERATION_S_MAX
+        elif result.status == errors.OutcomeUnknown.status:
             # That write may still take effect, and would then do so after these.
             while self.waiting:
                 self._order.answer(self.waiting.popleft(), AFTER_DOUBT)
@@ -100,7 +108,10 @@ class _Line:
 
     def _send_next(self) -> None:
         order, waiting = self._order, self.waiting
-        while waiting and order.relay.timeout_s(waiting[0]) < LAST_ATTEMPT_S:
+        while waiting:
+            waiting[0].deadline = max(waiting[0].deadline, self._extended_until)
+            if order.relay.timeout_s(waiting[0]) >= LAST_ATTEMPT_S:
+                break
             order.answer(waiting.popleft(), _TOO_LATE)
         if not waiting:
             del order.lines[self._name]
@@ -120,7 +131,7 @@ class _Line:
             self._order.answer(write, each)
         assert self.waiting is not None
         self.waiting.extendleft(reversed(run[len(results) :]))
-        self._continue(results[-1] if results else result)
+        self._continue(results[-1] if results else result, run[0].deadline)
 
     def _finish_sum(self, run: list[Operation], amounts: list[int], _: Operation, result: Result) -> None:
         results = [result] * len(run)
@@ -168,6 +179,12 @@ class _Line:
         first = run[0].kind, run[0].argument
         count = next((index for index, each in enumerate(run) if (each.kind, each.argument) != first), len(run))
         return answer.results * count
+
+
+def _is_awaited(write: Operation) -> bool:
+    """Whether the write's connection is still open. If not, its client may already have sent it again."""
+    reply: Any = write.reply
+    return isinstance(reply[0], RedisConnection) and not reply[0].is_closed()
 
 
 def _summable_amounts(waiting: deque[Operation]) -> list[int]:

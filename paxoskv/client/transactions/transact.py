@@ -88,7 +88,7 @@ class Transact:
         self._outage: PaxosKVError | None = None
         """The error of a read that has used up its timeout."""
 
-    # The gateway overrides these three, because it has one deadline for all requests and needs the keys' expiry.
+    # The gateway overrides these two, because it has one deadline for all requests and needs the keys' expiry.
 
     def _request_s(self) -> float:
         """Return the timeout of the next request."""
@@ -96,9 +96,6 @@ class Transact:
 
     def _entry_of(self, result: Result) -> Entry:
         return entry_of(result)
-
-    async def _get(self, key: bytes) -> Entry:
-        return await self._client.get(key, timeout=self._timeout)
 
     async def begin(self) -> Workspace:
         """Read the declared keys, and those that the last run has read, for the next run of the function."""
@@ -156,7 +153,7 @@ class Transact:
         room = READ_BYTES_MAX
         for key in self._declared:
             if room >= 0:
-                entries[key] = await self._get(key)
+                entries[key] = await self._client.get(key, timeout=self._timeout)
                 room -= len(entries[key].value or b"")
 
     def running(self, task: asyncio.Task[Any] | None) -> AbstractContextManager[None]:
@@ -175,7 +172,7 @@ class Transact:
     async def read(self, key: bytes) -> Entry:
         """Read a key outside the snapshot."""
         try:
-            return await self._get(key)
+            return await self._client.get(key, timeout=self._timeout)
         except PaxosKVError as error:
             if error.retryable:
                 self._outage = error

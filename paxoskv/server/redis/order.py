@@ -37,6 +37,12 @@ IN_FLIGHT: Final = Operation(GET, b"")
 """Placeholder for a call's operation after it has started."""
 
 
+def holds_key(call: SingleCall) -> bool:
+    """Whether a started call holds its key, and is not a job that shares the commit of the one which does."""
+    job = call.operation
+    return not isinstance(job, Job) or job.program.follows is None
+
+
 class Order:
     """Decides when each of `calls` starts. Results are addressed to `connection`."""
 
@@ -181,19 +187,15 @@ class Order:
 
     def finish(self, call: SingleCall) -> None:
         """Release a finished call's key. A job that has followed another never held it, and only leaves the line."""
-        job = call.operation
-        if not isinstance(job, Job) or job.program.follows is None:
+        if holds_key(call):
             self.release(call.key)
         elif self._connection is not None:
             oldest = self.blocked[call.key].popleft()
             assert oldest is call, "followers finish in order"
 
-    def take_blocked(self, call: SingleCall) -> Iterable[SingleCall]:
-        """Remove and return the calls that wait for the key which this call holds. None of them has started."""
-        job = call.operation
-        if isinstance(job, Job) and job.program.follows is not None:
-            return ()  # It does not hold the key. The job that it has followed finishes after it, in the same way.
-        blocked = self.blocked.pop(call.key, ())
+    def take_blocked(self, key: bytes) -> Iterable[SingleCall]:
+        """Remove and return the calls that wait for a key whose holder has its result. None of them has started."""
+        blocked = self.blocked.pop(key, ())
         self._blocked_ttls.difference_update(blocked)
         return blocked
 

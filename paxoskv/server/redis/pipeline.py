@@ -41,7 +41,7 @@ from paxoskv.server.redis.commands.table import (
 from paxoskv.server.redis.commands.transactions import NOT_QUEUED, abort, enqueue
 from paxoskv.server.redis.cursors import CursorLookup
 from paxoskv.server.redis.host import AFTER_DOUBT, TIME_POLL_S
-from paxoskv.server.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
+from paxoskv.server.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order, holds_key
 from paxoskv.server.redis.parser import DISCARDED
 from paxoskv.server.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
 from paxoskv.server.redis.validation import Validator
@@ -53,6 +53,9 @@ _CALLS_MAX: Final = 256
 _CALLS_LARGE_MAX: Final = 16
 """Replaces `_CALLS_MAX` after a batch of replies of `_LARGE_BYTES` or more."""
 _LARGE_BYTES: Final = 1024 * 1024
+_RELAYED_BYTES_MAX: Final = 1024 * 1024
+"""After this many bytes of commands, a gateway's connection waits for their replies. The network paces a node's input,
+but a gateway reads at the speed of loopback, and would start the timeouts of more writes than its link can carry."""
 _PLANS_MAX: Final = 16
 """Maximum number of multi-key calls in flight. Each may produce a reply of 64 MiB."""
 _SLICE_ARGUMENTS: Final = 8192
@@ -104,6 +107,9 @@ class Pipeline:
         self._session = session
         self._sessions = session.sessions
         self._host = session.host
+        self._is_relayed = session.host.role == "gateway"
+        self._relayed_bytes = 0
+        """In a gateway: the size of the commands that have started since no call was pending."""
         self._driver: Driver | None = driver
         self._sender = sender
         self._pauses = session.host.pauses
@@ -163,12 +169,18 @@ class Pipeline:
         started = 0
         self._validator.read_limits()
         allows_fast_path = self._allows_fast_path()
+        if not self._calls:
+            self._relayed_bytes = 0
         while queued and started < room and not self.ended and self._task is None:
+            if self._relayed_bytes >= _RELAYED_BYTES_MAX and self._calls:
+                break
             if not (allows_fast_path and self._try_fast_path(queued[0], now)):
                 if not self._try_start(queued[0], now):
                     break
                 allows_fast_path = self._allows_fast_path()
-            queued.popleft()
+            command = queued.popleft()
+            if self._is_relayed:
+                self._relayed_bytes += _size_of(command)
             started += 1
         self._sessions.commands_processed += started
         return started
@@ -465,9 +477,8 @@ class Pipeline:
             reply = waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
             if len(reply) > SMALL_REPLY_BYTES:
                 waiter.reply = self._admit_reply(waiter, reply, waiter.kind != GET)
-            if result.status == _UNKNOWN and self._host.role == "gateway":
-                for blocked in self._order.take_blocked(waiter):
-                    blocked.reply = failure(AFTER_DOUBT)
+            if self._is_relayed and result.status == _UNKNOWN and holds_key(waiter):
+                self._refuse_blocked(waiter.key)
             self._order.finish(waiter)
         elif isinstance(waiter, list):
             for read in self._order.share(waiter, result):
@@ -501,8 +512,15 @@ class Pipeline:
         self._plans_in_flight -= 1
         if self._exclusive is call:
             self._exclusive = None
+        is_in_doubt = self._is_relayed and outcome.startswith(b"-UNKNOWN")
         for key in call.keys:
+            if is_in_doubt:
+                self._refuse_blocked(key)
             self._order.release(key)
+
+    def _refuse_blocked(self, key: bytes) -> None:
+        for call in self._order.take_blocked(key):
+            call.reply = failure(AFTER_DOUBT)
 
     def _is_abandoned(self, call: Plan) -> bool:
         """Whether the client may have stopped waiting for the call.
@@ -558,6 +576,11 @@ class Pipeline:
         if data:
             self._calls_max = _CALLS_MAX if len(data) < _LARGE_BYTES else _CALLS_LARGE_MAX
         return data
+
+
+def _size_of(command: list[bytes]) -> int:
+    # Adding up a very long command would block the event loop.
+    return sum(map(len, command)) if len(command) <= _SLICE_ARGUMENTS else _RELAYED_BYTES_MAX
 
 
 def _may_have_effect(call: CommandCall) -> bool:
