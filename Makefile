@@ -76,7 +76,7 @@ help:
 	@echo "make test-machine  follow the systemd guide and cut the power on an emulated machine; needs root and qemu"
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
-	@echo "make lint-js       lint the dashboard; needs Node.js"
+	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
 	@echo "make fuzz          fuzz each parser for ten minutes"
 	@echo "make sim           run 2,000 simulations with faults, on all cores"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
@@ -130,7 +130,7 @@ lint: $(INSTALLED)
 
 # Needs Node.js 20.19 or later, so it is not part of `make test`.
 lint-js: $(ESLINT)
-	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/server/monitoring/static
+	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/server/monitoring/static tests/node_clients
 
 $(ESLINT): tests/eslint/package-lock.json
 	cd tests/eslint && npm ci --no-audit --no-fund
@@ -168,7 +168,7 @@ test-newest: has-newest-python
 	PIP_ONLY_BINARY=:all: $(MAKE) --no-print-directory test PYTHON=$(NEWEST_PYTHON) VENV=.build/python$(NEWEST_VERSION)
 
 # These programs are checked first, because a test that needs one may come an hour into the run.
-RELEASE_PROGRAMS := curl haproxy jq nginx node prometheus promtool redis-cli redis-server strace systemd-analyze
+RELEASE_PROGRAMS := curl haproxy jq nginx node npm prometheus promtool redis-cli redis-server strace systemd-analyze
 test-release: $(INSTALLED) $(if $(STAGES),,has-release-tools)
 	@$(BIN)/python tests/release_stages.py $(STAGES)
 

@@ -98,7 +98,7 @@ def list_stages(files):
     tests = _Tests(files)
     common = under(*_TESTED) + tests.shared_files()
     stages = [
-        make("lint-js", under("paxoskv/server/monitoring/static/", "tests/eslint/", "Makefile")),
+        make("lint-js", under("paxoskv/server/monitoring/static/", "tests/eslint/", "tests/node_clients/", "Makefile")),
         make("test", files),
         make("test-docs", files),  # The site has a page for every file that the manual links to.
         make("test-lowest", under(*_PACKAGE, "tests/lowest_versions.py")),

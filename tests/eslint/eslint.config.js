@@ -3,8 +3,9 @@ import globals from "globals";
 
 export default [
   js.configs.recommended,
+  { ignores: ["tests/node_clients/**"], languageOptions: { globals: globals.browser } },
+  { files: ["tests/node_clients/**/*.js"], languageOptions: { globals: globals.nodeBuiltin } },
   {
-    languageOptions: { globals: globals.browser },
     rules: {
       eqeqeq: "error",
       "no-shadow": "error",
