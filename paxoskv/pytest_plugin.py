@@ -61,6 +61,7 @@ def paxoskv_cluster(request: pytest.FixtureRequest, _paxoskv_pool: "Pool") -> "I
     with as_default(cluster):
         yield cluster
     del _CLUSTERS[request.node]
+    cluster._kill_gateways()
 
 
 @pytest.fixture
@@ -86,7 +87,7 @@ def paxoskv_client(request: pytest.FixtureRequest, paxoskv_cluster: "RealCluster
 
 @pytest.hookimpl(hookwrapper=True)  # `wrapper` needs pluggy 1.1.
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Add the nodes' logs to the report of a failed test."""
+    """Add the logs of the nodes and gateways to the report of a failed test."""
     outcome = yield
     if outcome.excinfo:
         return

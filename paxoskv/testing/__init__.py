@@ -4,8 +4,9 @@ The pytest fixtures are in `paxoskv.pytest_plugin`.
 """
 
 from paxoskv.testing.cluster import Cluster
+from paxoskv.testing.gateway import Gateway
 from paxoskv.testing.real import RealCluster, start_cluster
 from paxoskv.testing.sandbox import SimulationError
 from paxoskv.testing.simulated import simulate
 
-__all__ = ["Cluster", "RealCluster", "SimulationError", "simulate", "start_cluster"]
+__all__ = ["Cluster", "Gateway", "RealCluster", "SimulationError", "simulate", "start_cluster"]

@@ -18,8 +18,10 @@ from paxoskv.client.client import Client, connect
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
 from paxoskv.testing.cluster import Cluster, as_default, check_settings
+from paxoskv.testing.gateway import Gateway
 from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.child import Child
+from paxoskv.tools.local.gateway import LocalGateway
 from paxoskv.wire import users
 
 T = TypeVar("T")
@@ -58,7 +60,9 @@ class RealCluster(Cluster):
         cleanup.callback(lambda: self._run(self._stop_links()))
         routes = {pair: f"127.0.0.1:{link.port}" for pair, link in self._links.items()}
         self._local = launcher.LocalCluster(configuration, routes=routes, api=api, ignores_settings=True)
+        self._gateways: list[Gateway] = []
         cleanup.callback(self._kill_all)
+        cleanup.callback(self._kill_gateways)
         self.endpoints = self._local.endpoints
         self._isolated: list[int] = []
         self._has_met_faults = False
@@ -86,6 +90,31 @@ class RealCluster(Cluster):
         """
         return connect_blocking(self.endpoints, **options)
 
+    def start_gateway(self) -> Gateway:
+        """Start a gateway to this cluster, and wait until it listens. It works without `api=True`.
+
+        The gateway is killed at the end of the test, or of the `start_cluster()` block. It ignores all `PAXOSKV_`
+        variables, and `heal()` does not restart it.
+
+        Raises:
+            ConfigurationError: The gateway did not start.
+        """
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOSKV_")}
+        log_path = self._folder / f"gateway-{len(self._gateways) + 1}.log"
+        attempts = _PORT_ATTEMPTS
+        while True:
+            attempts -= 1
+            gateway = Gateway(LocalGateway(self._local.endpoints, log_path, environment), on_change=self._tell_janitor)
+            self._gateways.append(gateway)
+            try:
+                gateway.restart()
+                return gateway
+            except ConfigurationError as error:
+                # Another process can take a free port before the gateway opens it.
+                if not attempts or "in use" not in str(error):
+                    raise
+                self._gateways.pop()
+
     def heal(self) -> None:
         """:meta private:"""
         while self._isolated:
@@ -103,8 +132,10 @@ class RealCluster(Cluster):
             return log.read().decode(errors="replace")
 
     def _log_tails(self) -> str:
-        tails = {node: self._log(node).splitlines()[-_LOG_LINES:] for node in self._local.nodes}
-        return "\n".join([line for node, tail in tails.items() if tail for line in (f"Log of node {node}:", *tail)])
+        logs = {f"node {node}": self._log(node) for node in self._local.nodes}
+        logs |= {f"gateway {number}": gateway.logs() for number, gateway in enumerate(self._gateways, 1)}
+        tails = {name: log.splitlines()[-_LOG_LINES:] for name, log in logs.items()}
+        return "\n".join([line for name, tail in tails.items() if tail for line in (f"Log of {name}:", *tail)])
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
@@ -130,6 +161,10 @@ class RealCluster(Cluster):
         for node in self._local.nodes:
             self._kill(node)
 
+    def _kill_gateways(self) -> None:
+        for gateway in self._gateways:
+            gateway.kill()
+
     def _start(self, nodes: list[int]) -> None:
         for node in nodes:
             if node in self._local.nodes:
@@ -140,7 +175,8 @@ class RealCluster(Cluster):
             self._local.wait_ready(node, _READY_S_MAX)
 
     def _tell_janitor(self) -> None:
-        running = [str(node.process.pid) for node in self._local.nodes.values() if node.process.poll() is None]
+        children = [*self._local.nodes.values(), *[gateway._local.child for gateway in self._gateways]]
+        running = [str(child.process.pid) for child in children if child is not None and child.process.poll() is None]
         assert self._janitor.process.stdin is not None
         with contextlib.suppress(BrokenPipeError):
             os.write(self._janitor.process.stdin.fileno(), f"{' '.join(running)}\n".encode())
@@ -181,6 +217,8 @@ class RealCluster(Cluster):
         if self._has_met_faults:  # A write that reached only a minority could appear after its key was checked.
             return False
         if self._local.api:  # The status does not count HTTP clients, and nodes remember their idempotency keys.
+            return False
+        if self._gateways:  # They pass idempotency keys on to the nodes.
             return False
         try:
             is_empty = self._run(self._empty())
@@ -259,7 +297,7 @@ def start_cluster(*, mode: str = "paxos", nodes: int = 3, api: bool = False) -> 
     """Run a new, empty cluster for the length of a `with` block, and then delete it.
 
     Within the block, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset. An exception
-    that leaves the block gets the end of each node's log as a note.
+    that leaves the block gets the end of each node's and gateway's log as a note.
 
     Args:
         mode: "paxos" or "raft".

@@ -19,7 +19,7 @@ def load(*blocks):
 
 
 def test_the_reference_is_current():
-    names = ["simulate", "start_cluster", "Cluster", "RealCluster", "SimulationError"]
+    names = ["simulate", "start_cluster", "Cluster", "RealCluster", "Gateway", "SimulationError"]
     reference = Reference("paxoskv.testing", {"testing": names}, level=2)
     assert_generated("docs/reference/testing-api.md", "testing", reference.render("testing"))
 
@@ -72,3 +72,9 @@ def test_the_example_of_a_real_cluster_passes():
     test = load(example(GUIDE, "paxoskv_sync_client.put"))["test_a_value_survives_the_loss_of_a_node"]
     with start_cluster() as cluster, cluster.connect_sync() as kv:
         test(cluster, kv)
+
+
+def test_the_example_of_a_gateway_passes():
+    test = load(example(GUIDE, "start_gateway()"))["test_counting_goes_on_while_a_node_is_frozen"]
+    with start_cluster() as cluster:
+        test(cluster)
