@@ -17,5 +17,5 @@ def api(cluster, connect):
 
 @pytest.fixture
 def other(cluster, connect):
-    """Another node."""
+    """Another node or gateway."""
     return connect(cluster, 2)

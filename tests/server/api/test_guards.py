@@ -9,6 +9,7 @@ import sys
 from urllib.parse import quote
 
 import pytest
+from harness.gateways import API_HOST, GatewayCluster
 from harness.monitoring import fetch
 from harness.processes import running_cluster, started
 from harness.waiting import eventually
@@ -20,8 +21,8 @@ from paxoskv.server.lifecycle import resources
 from paxoskv.tools.local import launcher
 from paxoskv.tools.local.secure import SecureSetup
 
-OPTIONS = ["--api-host", "KV.example"]
-pytestmark = pytest.mark.cluster(private=True, api=True, http=True, options=OPTIONS)
+OPTIONS = ["--api-host", API_HOST]
+pytestmark = pytest.mark.cluster("paxos", "gateway", private=True, api=True, http=True, options=OPTIONS)
 PUT = b"PUT /v1/kv/refused HTTP/1.1\r\nHost: localhost\r\n"
 
 
@@ -72,7 +73,8 @@ def test_addresses_and_allowed_names_are_served(api, host):
 
 def test_the_monitoring_port_counts_requests_but_serves_no_keys(cluster, api):
     api("PUT kv/secret", b"hush")
-    address = str(launcher.http_address(cluster.config.node(1)))
+    is_gateway = isinstance(cluster, GatewayCluster)
+    address = str(cluster.monitoring if is_gateway else launcher.http_address(cluster.config.node(1)))
     assert fetch(address, "/v1/kv/secret")[0] == 404
     assert 'operation="put"' in fetch(address, "/metrics")[1]
 

@@ -1,4 +1,4 @@
-"""The OpenAPI document is valid, and a real node answers generated requests as it says."""
+"""The OpenAPI document is valid, and a real node or gateway answers generated requests as it says."""
 
 import json
 import os
@@ -7,12 +7,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from harness.gateways import GatewayCluster
+from harness.http_api import address_of
 
 from paxoskv.server.api.schema import ROUTES, openapi_document
-from paxoskv.tools.local.launcher import LocalCluster, api_address
+from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.transaction_json import OPS
 
-pytestmark = pytest.mark.cluster(private=True, nodes=1, api=True)
+pytestmark = pytest.mark.cluster("paxos", "gateway", private=True, nodes=1, api=True)
 
 EXCLUDED_CHECKS = {
     "positive_data_acceptance": "a schema cannot say that wait needs changed_from, or that ttl excludes keep_ttl",
@@ -30,6 +32,8 @@ def before_call(context, case, kwargs):
     query, headers = case.query or {}, case.headers or {}
     if "changed_from" in query and is_duration(query.get("wait", "60")):
         query["wait"] = "1ms"
+    if case.path.startswith("/v1/lock/") and is_duration(query.get("wait", "60")):
+        case.query = query | {"wait": "0"}
     # A tiny timeout rightly gets 500 or 503.
     if is_duration(query.get("timeout")):
         query["timeout"] = "30s"
@@ -75,34 +79,43 @@ print(*[each.op for each in results])
 
 @pytest.fixture
 def url(cluster: LocalCluster) -> str:
-    return f"http://{api_address(cluster.config.node(1))}/v1/openapi.json"
+    return f"http://{address_of(cluster)}/v1/openapi.json"
 
 
-def test_the_document_is_valid_and_has_every_route(url: str) -> None:
+@pytest.fixture
+def served(cluster: LocalCluster) -> set[str]:
+    """The routes that the server must describe. Only a gateway has locks."""
+    routes = {f"{method} {path}" for path, routes in ROUTES.items() for method in routes}
+    return routes if isinstance(cluster, GatewayCluster) else routes - {"POST /v1/lock/{key}"}
+
+
+def test_the_document_is_valid_and_has_every_route(url: str, served: set[str]) -> None:
     import schemathesis  # It is slow to import, and every run collects this file.
 
     schema = schemathesis.openapi.from_url(url)
     schema.validate()
     # schemathesis leaves out the route from which it has read the document.
-    assert {each.ok().label for each in schema.get_all_operations()} | {"GET /v1/openapi.json"} == {
-        f"{method} {path}" for path, routes in ROUTES.items() for method in routes
-    }
+    assert {each.ok().label for each in schema.get_all_operations()} | {"GET /v1/openapi.json"} == served
 
 
-def test_a_generated_client_runs_every_action_and_reads_its_result(url: str, tmp_path: Path) -> None:
+def test_a_generated_client_runs_every_action_and_reads_its_result(
+    cluster: LocalCluster, url: str, tmp_path: Path
+) -> None:
     def run(*arguments: str) -> str:
         done = subprocess.run([sys.executable, *arguments], cwd=tmp_path, capture_output=True, text=True, timeout=200)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    (tmp_path / "openapi.json").write_text(json.dumps(openapi_document()))
+    (tmp_path / "openapi.json").write_text(json.dumps(openapi_document(isinstance(cluster, GatewayCluster))))
     (tmp_path / "config.json").write_text('{"post_hooks": []}')  # They only format the code.
     options = ["--path=openapi.json", "--config=config.json", "--meta=none", "--output-path=generated"]
     run("-m", "openapi_python_client", "generate", "--fail-on-warning", *options)
     assert set(run("-c", CLIENT, url.removesuffix("/v1/openapi.json")).split()) == set(OPS)
 
 
-def test_generated_requests_are_answered_as_documented(url: str, tmp_path: Path, pytestconfig: pytest.Config) -> None:
+def test_generated_requests_are_answered_as_documented(
+    url: str, served: set[str], tmp_path: Path, pytestconfig: pytest.Config
+) -> None:
     (tmp_path / "hooks.py").write_text(HOOKS)
     command = [sys.executable, "-m", "schemathesis.cli", "run", url, "--no-color", "--request-timeout=40"]
     command += ["--seed=1", "--generation-database=none", "--max-examples=10", "--no-shrink"]
@@ -113,4 +126,4 @@ def test_generated_requests_are_answered_as_documented(url: str, tmp_path: Path,
     environment["HYPOTHESIS_STORAGE_DIRECTORY"] = str(pytestconfig.rootpath / ".hypothesis")
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"Tested: {sum(map(len, ROUTES.values())) - 1}" in done.stdout
+    assert f"Tested: {len(served) - 1}" in done.stdout

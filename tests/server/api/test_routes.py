@@ -1,15 +1,18 @@
-"""What each route does, in both modes and through nodes that are not replicas."""
+"""What each route does, in both modes, through nodes that are not replicas, and through gateways."""
 
 import random
 import uuid
 from urllib.parse import quote
 
 import pytest
+from harness.gateways import GatewayCluster
 from harness.waiting import eventually
 
 from paxoskv.core.limits import Retention
 
-pytestmark = pytest.mark.cluster("paxos", "raft", "sharded", private=True, api=True)
+pytestmark = pytest.mark.cluster(
+    "paxos", "raft", "sharded", "gateway", "raft-gateway", "sharded-gateway", private=True, api=True
+)
 
 
 def new_id(api):
@@ -141,9 +144,10 @@ def test_a_transaction_applies_all_actions_or_none(api, kv):
     assert "action 0: " in api("POST txn", [{"op": "put", "key": "a"}]).json["message"]
 
 
-def test_a_read_waits_until_the_version_differs(api, other, kv):
+def test_a_read_waits_until_the_version_differs(cluster, api, other, kv):
     def watch_count():
-        return kv.status()[0]["watches"]
+        counts = [node["watches"] for node in kv.status()]
+        return sum(counts) if isinstance(cluster, GatewayCluster) else counts[0]  # A gateway may watch on any node.
 
     for change, expected in (("PUT kv/watched", 200), ("DELETE kv/watched", 404)):
         version = api("GET kv/watched").headers["Paxoskv-Version"]
@@ -190,3 +194,12 @@ def test_a_repeat_is_not_applied_after_its_result_is_gone_or_for_another_write(a
     assert kv.get("old").value == b"1"
     assert "version 7" in api("POST incr/old", Idempotency_Key=str(uuid.uuid4())).json["message"]
     assert uuid.UUID(headers["Idempotency_Key"]).version == 7
+
+
+def test_only_a_gateway_serves_the_lock_route(cluster, api, kv):
+    reply = api("POST lock/served?ttl=1h")
+    if isinstance(cluster, GatewayCluster):
+        assert (reply.status, reply.json["token"]) == (200, str(kv.get("served").version))
+    else:
+        assert (reply.error, kv.get("served").value) == ((404, "bad-request", True), None)
+        assert "paxoskv gateway" in reply.json["message"]

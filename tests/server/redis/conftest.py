@@ -10,12 +10,13 @@ from typing import NoReturn
 
 import pytest
 import redis
+from harness.gateways import redis_ports
 from harness.redis_server import Host, InProcessWorker, Server, start_script_worker
 from harness.shared import SharedCluster
 from harness.waiting import eventually
 
 from paxoskv.server.redis.atomic.executor import Executor
-from paxoskv.tools.local.launcher import free_ports
+from paxoskv.tools.local.launcher import LocalCluster, free_ports
 
 
 @pytest.fixture
@@ -27,19 +28,24 @@ async def server() -> AsyncIterator[Server]:
     await server.stop()
 
 
-@pytest.fixture(scope="module", params=["paxos", "raft"])
-def ports(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> list[int]:
-    """The client ports of three nodes that are ready for transactions and scripts."""
-    cluster = shared_cluster(request.param)
-    ports = [node.client.port for node in cluster.config.nodes.values()]
+@pytest.fixture(scope="module", params=["paxos", "raft", "gateway", "raft-gateway"])
+def redis_cluster(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> LocalCluster:
+    """The cluster behind `ports`."""
+    return shared_cluster(request.param)
+
+
+@pytest.fixture(scope="module")
+def ports(redis_cluster: LocalCluster) -> list[int]:
+    """Three ports of nodes or gateways that are ready for transactions and scripts."""
+    ports = redis_ports(redis_cluster)
     with ThreadPoolExecutor(len(ports)) as pool:
-        list(pool.map(start_script_worker, ports))
+        list(pool.map(start_script_worker, set(ports)))
     return ports
 
 
 @pytest.fixture
 def redis_client(ports: list[int]) -> Iterator[redis.Redis]:
-    """A client of the first node, with an empty store."""
+    """A client of the first node or gateway, with an empty store."""
     with redis.Redis(port=ports[0]) as client:
         client.flushall()
         yield client

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from harness.gateways import GatewayCluster
 from harness.mutants import Mutant, planted
 from harness.redis_server import NoPeers
 
@@ -33,6 +34,7 @@ async def round_robin_proxy(ports):
         await asyncio.gather(*[writer.wait_closed() for writer in writers])
 
 
+@pytest.mark.parametrize("redis_cluster", ["paxos", "raft"], indirect=True)
 async def test_threaded_scans_through_a_round_robin_proxy_return_each_key_once(ports, redis_client):
     keys = [b"p" * 500 + b"%03d" % number for number in range(100)]
     redis_client.mset(dict.fromkeys(keys, 1))
@@ -43,6 +45,19 @@ async def test_threaded_scans_through_a_round_robin_proxy_return_each_key_once(p
 
     async with round_robin_proxy(ports) as port:
         assert await asyncio.to_thread(scan, port) == [keys] * 30
+
+
+def test_a_scan_continues_on_another_node_but_not_on_another_gateway(redis_cluster, ports, redis_client):
+    redis_client.mset({"a": 1, "b": 1, "c": 1})
+    cursor, first = redis_client.scan(0, count=1)
+    rest = redis_client.scan(cursor)[1]
+    assert (first, rest[:1]) == ([b"a"], [b"b"])
+    with redis.Redis(port=ports[1]) as other:
+        if isinstance(redis_cluster, GatewayCluster):
+            with pytest.raises(redis.ResponseError, match="invalid cursor: unknown or expired"):
+                other.scan(cursor)
+        else:
+            assert other.scan(cursor)[1] == rest
 
 
 def test_a_cursor_is_a_safe_javascript_integer():

@@ -14,11 +14,13 @@ from pathlib import Path
 import pytest
 import redis
 import redis.asyncio
+from harness.gateways import GatewayCluster
 from harness.processes import running_cluster
 from harness.ttl import TTL_EXCESS_S
 from harness.waiting import until_status
 
 import paxoskv.sync
+from paxoskv.tools.local.launcher import LocalCluster
 
 
 def test_a_pipeline_sees_its_own_writes_in_their_order(redis_client: redis.Redis) -> None:
@@ -41,20 +43,25 @@ def test_ten_thousand_commands_in_one_write_are_answered_in_order(ports: list[in
             assert answers.read(len(expected)) == expected
 
 
-def test_scan_asks_nodes_for_no_more_keys_than_it_was_asked_for(ports: list[int], redis_client: redis.Redis) -> None:
+def test_scan_asks_nodes_for_no_more_keys_than_it_was_asked_for(
+    redis_cluster: LocalCluster, ports: list[int], redis_client: redis.Redis
+) -> None:
     """A full page from every replica would make a small SCAN slow."""
+    # A gateway may ask any node, and hedge the request on the others.
+    asked = redis_cluster.endpoints if isinstance(redis_cluster, GatewayCluster) else redis_cluster.endpoints[:1]
 
     def scanned() -> int:
-        with paxoskv.sync.connect(f"127.0.0.1:{ports[0]}") as kv:
-            [status] = kv.status()
-        return int(status["scan_keys"] if "scan_keys" in status else status["engine"]["scan_keys"])
+        with paxoskv.sync.connect(asked) as kv:
+            statuses = kv.status()
+        assert len(statuses) == len(asked)
+        return sum(int(each["scan_keys"] if "scan_keys" in each else each["engine"]["scan_keys"]) for each in statuses)
 
     with redis.Redis(port=ports[0]) as one:
         one.mset({f"few/{number}": "v" for number in range(500)})
         before = scanned()
         cursor, keys = one.execute_command("SCAN", 0, "MATCH", "few/*", "COUNT", 10)
         assert len(keys) == 10
-        assert scanned() - before <= 30
+        assert scanned() - before <= 30 * len(asked)
         found = list(keys)
         while int(cursor):
             cursor, keys = one.execute_command("SCAN", cursor, "MATCH", "few/*")
