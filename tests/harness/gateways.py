@@ -67,17 +67,18 @@ class GatewayProcess(Child):
         variables: Mapping[str, str] = {},
         files_max: int | None = None,
     ) -> None:
-        """`folder` is the working directory, and gets the log. `files_max` limits the open files."""
+        """`folder` is the working directory, and gets a new log. `files_max` limits the open files."""
         command = [sys.executable, "-m", "paxoskv", "gateway", "--stop-with-stdin"]
         command += ["--endpoints", ",".join(map(str, endpoints)), *map(str, options)]
         limit = f"ulimit -n {files_max} && " if files_max else ""
         shell = ["sh", "-c", f'{limit}cd "$0" && exec "$@"', str(folder)]
         environment = _environment() | {"PYTHONPATH": str(Path(paxoskv.__file__).parents[1]), **variables}
-        super().__init__([*shell, *command], folder / "gateway.log", environment)
+        log_path = folder / f"gateway-{len([*folder.glob('gateway-*.log')]) + 1}.log"
+        super().__init__([*shell, *command], log_path, environment)
 
     @property
     def log(self) -> str:
-        return self.log_path.read_bytes()[self.log_begin :].decode()
+        return self.log_path.read_text()
 
 
 @contextlib.contextmanager
