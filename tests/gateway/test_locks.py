@@ -112,9 +112,10 @@ def test_a_bad_request_takes_no_lock(api, kv):
         ("POST lock/bad", None, {"If_Match": "*"}, 400),
         ("POST lock/bad", None, {"Origin": "null"}, 403),
         ("POST lock/bad", bytes(4097), {}, 413),
+        ("POST lock/", None, {}, 400),
+        ("POST lock/" + "k" * 1025, None, {}, 400),
         ("GET lock/bad", None, {}, 405),
     ]:
         reply = api(line, body, **headers)
         assert (reply.status, reply.json["definite"]) == (status, True), line
     assert kv.get("bad").value is None
-    assert all("a key has 1 to 1024" in api(f"POST lock/{key}").json["message"] for key in ("", "k" * 1025))
