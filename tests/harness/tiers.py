@@ -105,6 +105,7 @@ ALWAYS_IN_CI = (
     r"tools/verify/test_verify.py::test_the_history_under_all_faults",
     r"storage/test_power_cut.py::test_nothing_is_lost_by_a_power_cut",
     r"server/lifecycle/test_restart.py",
+    r"gateway/test_stock_clients.py::.*\[paxos-brief\]",
     r"cli/lab/test_demo.py::test_the_demo_ends_with_its_summary",
     # The package's structure, and this plugin.
     r"test_layers.py",
@@ -124,6 +125,9 @@ RELEASE_ONLY = (
     # Further samples of what CI runs.
     r"sim/system/test_no_stall.py::.*any_node_fails",
     r"docs/test_recipes_under_faults.*\[(raft|paxos-haproxy|paxos-nginx-lost)",
+    r".*\[(raft|sharded)-gateway",
+    r"server/.*(generated_client|random_|result_is_gone|django_caches).*\[gateway",
+    r"deploy/test_gateway.py::test_the_(unit_serves|installed|sidecar_lives)",
 )
 # Both modes share this code, so CI runs only one Raft variant in each of these files.
 FRONT_ENDS = (
