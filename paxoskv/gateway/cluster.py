@@ -12,6 +12,7 @@ from typing import Final
 
 from paxoskv.client.client import Client
 from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.link import Link
 from paxoskv.client.requests import rpc
 from paxoskv.core import errors, features
 from paxoskv.core.limits import KEY_BYTES_CEILING, VALUE_BYTES_CEILING
@@ -23,6 +24,8 @@ from paxoskv.wire.users import OWN_RIGHTS, ListedRights
 _REFRESH_S: Final = 1.0
 """How long a change of the login's rights, or a step of the cluster's time, can go unnoticed."""
 _RETRY_S: Final = 0.1
+_MISSED_PROBES_MAX: Final = 2
+"""One silent interval may only be a pause of the gateway itself."""
 _CLOCK_SAMPLES: Final = 3
 """A delay can only make a clock reading early, so the latest of this many readings is the best."""
 _STEP_MS: Final = 250
@@ -87,6 +90,9 @@ class ClusterView:
         """By how much a reading of the cluster's time may be late."""
         self._connected_at = math.inf
         self._has_transactions = True
+        self._probed_at = -math.inf
+        self._missed_probes: dict[Connection, int] = {}
+        """For how many intervals in a row nothing has arrived on each connection."""
         self._is_healthy = True
         """The outcome of the latest health check."""
         self._problem: str | None = None
@@ -153,9 +159,7 @@ class ClusterView:
     async def follow(self) -> None:
         """Keep the time and the rights current, and log when the cluster is lost or reached, until cancelled."""
         while True:
-            for connection in self._connections():
-                if not connection.probes.unanswered:
-                    connection.probe()  # The answer has the node's time.
+            self._probe_nodes()
             error = await self._read_rights()
             self._report(error)
             is_refused = isinstance(error, errors.AuthenticationFailed)
@@ -164,6 +168,27 @@ class ClusterView:
                 self.has_answered.set()
             await asyncio.sleep(_REFRESH_S if self.has_answered.is_set() else _RETRY_S)
             self._read_clocks()
+
+    def _probe_nodes(self) -> None:
+        """Ask each node for its time, and log those that have stopped answering. Calls may never go to a spare node."""
+        missed = {}
+        for link in self._router.links:
+            if (connection := link.connection) is None or not connection.verified:
+                continue
+            before = self._missed_probes.get(connection, 0)
+            if not connection.probes.unanswered:
+                connection.probe()
+            missed[connection] = before + 1 if connection.heard_at < self._probed_at else 0
+            if missed[connection] == _MISSED_PROBES_MAX:
+                self._log.warning("node does not respond", address=link.address)
+            elif before >= _MISSED_PROBES_MAX and not missed[connection]:
+                self._log.info("node responds again", address=link.address)
+        self._missed_probes, self._probed_at = missed, self._loop.time()
+
+    def responds(self, link: Link) -> bool:
+        """Whether a node is connected, and has answered the latest calls and probes."""
+        connection = link.connection
+        return link.usable and connection is not None and self._missed_probes.get(connection, 0) < _MISSED_PROBES_MAX
 
     async def _read_rights(self) -> errors.PaxosKVError | None:
         try:

@@ -42,7 +42,7 @@ def parse_place(text: str) -> Place:
     try:
         return Address.parse(text)
     except ValueError:
-        raise ValueError("it must be host:port, such as 127.0.0.1:6379, or a socket, such as unix:redis.sock") from None
+        raise ValueError("it must be host:port, such as 127.0.0.1:7000, or a socket, such as unix:kv.sock") from None
 
 
 def default_places(has_login: bool) -> tuple[Place, Place]:

@@ -46,6 +46,6 @@ class GatewayMonitor(Collector):
         yield scalar("gateway_requests_in_flight", "Operations that have no result yet.", self._host.in_flight)
         text = "Single-key operations and HTTP transactions that were hedged or sent again."
         yield scalar("gateway_resent_total", text, self._host.relay.resent)
-        up = {(link.address,): link.usable for link in self._router.links}
+        up = {(link.address,): self._cluster.responds(link) for link in self._router.links}
         yield labelled("gateway_node_up", "Whether the node is connected and responds.", ("address",), up)
         yield from request_metrics(self._requests, "gateway_")

@@ -57,7 +57,7 @@ def _to_address(context: click.Context, parameter: click.Parameter, text: str | 
     metavar="HOST:PORT",
     envvar="PAXOSKV_GATEWAY_LISTEN_HTTP",
     callback=_to_address,
-    help="Serve metrics and probes on this address, without authentication.  [default: off]",
+    help="Serve metrics and probes, but no keys, on this address, without authentication.  [default: off]",
 )
 @click.option(
     "--socket-mode",
@@ -71,7 +71,7 @@ def _to_address(context: click.Context, parameter: click.Parameter, text: str | 
     "--trust-local-users",
     is_flag=True,
     envvar="PAXOSKV_GATEWAY_TRUST_LOCAL_USERS",
-    help="With a login, allow a loopback port. Every process on this machine then has the login's rights.",
+    help="With a login, allow loopback ports, and use them by default. Every process on this machine then has the login's rights.",
 )
 @click.option(
     "--trust-network",
@@ -148,7 +148,7 @@ def gateway(
 
     user = Credentials.resolve(tls=False).user
     if listen_redis is None and listen_api is None:
-        listen_redis, listen_api = default_places(bool(user))
+        listen_redis, listen_api = default_places(bool(user) and not trust_local_users)
     places = {"--listen-redis": listen_redis, "--listen-api": listen_api}
     if listen_redis == listen_api:
         raise click.UsageError("--listen-redis and --listen-api need different addresses")

@@ -79,7 +79,8 @@ class Request:
         if allows_zero and seconds == 0:
             return 0
         if seconds is None or (text is not None and not 0 < seconds <= high):
-            raise BadRequest(f"{name} must be a duration such as {DURATION_EXAMPLES}, above 0 and up to {high:.0f} s")
+            bounds = f"{'from' if allows_zero else 'above'} 0 and up to {high:.0f} s"
+            raise BadRequest(f"{name} must be a duration such as {DURATION_EXAMPLES}, {bounds}")
         return seconds
 
     def timeout_s(self) -> float:

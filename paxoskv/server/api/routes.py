@@ -172,7 +172,9 @@ class Routes:
         try:
             grant = await self._services.acquire_lock(request.key, label, lifetime_ms / 1000, wait_s)
         except errors.LockTimeout as error:
+            self._host.count_request("lock", errors.Unavailable.status if error.retryable else CONDITION_FAILED)
             raise HttpError(error, 503 if error.retryable else 409) from None
+        self._host.count_request("lock", OK)
         key = value_fields(request.key, "key")
         check = {"op": "check"} | key | value_fields(grant.value)
         renew, release = {"op": "expire"} | key | {"ttl": lifetime_ms / 1000}, {"op": "delete"} | key
