@@ -102,7 +102,7 @@ class ClusterView:
     @property
     def is_connected(self) -> bool:
         """Whether some node is connected and responsive."""
-        return any([link.usable for link in self._router.links])
+        return bool(self._connections())
 
     @property
     def has_transactions(self) -> bool:
@@ -131,7 +131,7 @@ class ClusterView:
         return min(*times, self.earliest_ms()) if len(times) >= min(len(self._router.links), 2) else 1
 
     def _connections(self) -> list[Connection]:
-        return [link.connection for link in self._router.links if link.usable and link.connection is not None]
+        return [link.connection for link in self._router.links if self.responds(link) and link.connection is not None]
 
     def _read_handshakes(self) -> None:
         hellos = [each.hello for each in self._connections() if each.hello is not None]

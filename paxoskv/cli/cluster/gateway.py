@@ -71,7 +71,8 @@ def _to_address(context: click.Context, parameter: click.Parameter, text: str | 
     "--trust-local-users",
     is_flag=True,
     envvar="PAXOSKV_GATEWAY_TRUST_LOCAL_USERS",
-    help="With a login, allow loopback ports, and use them by default. Every process on this machine then has the login's rights.",
+    help="With a login, allow loopback ports, and use them by default. Every process on this machine then has "
+    "the login's rights.",
 )
 @click.option(
     "--trust-network",
