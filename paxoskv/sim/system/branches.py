@@ -5,7 +5,15 @@ The names are events of a node's log, counters of its engine, and counters of th
 
 from typing import Final
 
-from paxoskv.sim.system.scenario import COMMANDS, COORDINATOR_FAULTS, FAULTS, ROUTING_COMMANDS, SUBTLE_FAULTS, TRIALS
+from paxoskv.sim.system.scenario import (
+    COMMANDS,
+    COORDINATOR_FAULTS,
+    FAULTS,
+    GATEWAY_FAULTS,
+    ROUTING_COMMANDS,
+    SUBTLE_FAULTS,
+    TRIALS,
+)
 
 EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
 """Counters of the runs in which a check did not apply."""
@@ -41,7 +49,13 @@ TRANSACTION_BRANCHES: Final = (
     "redis mset",
 )
 TRIAL_BRANCHES: Final = tuple([f"trial {name}" for name in TRIALS])
+GATEWAY_BRANCHES: Final = (
+    *[f"fault {kind}" for kind in GATEWAY_FAULTS],
+    "gateway cluster not usable",
+    "gateway pipeline in order",
+)
 _BOTH_MODES: Final = (
+    *GATEWAY_BRANCHES,
     *TRIAL_BRANCHES,
     *TRANSACTION_BRANCHES,
     *[f"fault {kind}" for kind in (*FAULTS, *SUBTLE_FAULTS, *COMMANDS, *ROUTING_COMMANDS, "ambush")],

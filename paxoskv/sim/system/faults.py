@@ -6,12 +6,13 @@ import errno
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from paxoskv.server.node import Node
 from paxoskv.server.peers.intervals import DRIFT_MAX
 from paxoskv.sim.system.disk import CHANNELS
+from paxoskv.sim.system.gateways import GatewayServer
 from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
 from paxoskv.sim.system.nodes import INJECTED_FAILURE, Cluster, Server
@@ -29,8 +30,9 @@ _THIN_BITS_PER_S: Final = (50e3, 200e3, 1e6)
 class Nemesis:
     """Has a method for each kind of fault. The fault ends after `seconds`, or when the call is cancelled."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, gateways: Sequence[GatewayServer] = ()) -> None:
         self._cluster = cluster
+        self._gateways = gateways
         self._world = cluster.world
         self._network = cluster.world.network
         self._rng = cluster.world.new_rng("ambush")
@@ -90,6 +92,10 @@ class Nemesis:
             if server.process is not None:
                 server.process.loop.pause(0)
             server.start()
+        for gateway in self._gateways:
+            if gateway.loop is not None:
+                gateway.loop.pause(0)
+            gateway.start()
 
     # Processes.
 
@@ -173,6 +179,51 @@ class Nemesis:
         clients = [address for address in self._network.hosts if address not in servers]
         coordinator = await self._pick_coordinator(rng)
         await self._separate([coordinator.host.address], rng.choice((servers, clients)), seconds)
+
+    # Gateways.
+
+    def _pick_gateway(self, rng: random.Random) -> GatewayServer:
+        gateway = rng.choice(self._gateways)
+        self._world.log("nemesis", f"picks {gateway.host.name}")
+        return gateway
+
+    async def _pick_busy_gateway(self, rng: random.Random) -> GatewayServer:
+        """Return a gateway, if possible while it has operations in flight. At a random moment it rarely has."""
+        server, wait_s = self._pick_gateway(rng), self._world.scenario.duration_s / 4
+        await self._world.wait_until(lambda: server.in_flight, wait_s, _COORDINATOR_POLL_S)
+        return server
+
+    async def kill_gateway(self, rng: random.Random, seconds: float) -> None:
+        """Kill a gateway, or switch its machine off."""
+        gateway = await self._pick_busy_gateway(rng)
+        gateway.kill(cuts_power=rng.random() < 0.3)
+        await asyncio.sleep(seconds / 4)
+        gateway.start()
+
+    async def restart_gateway(self, rng: random.Random, seconds: float) -> None:
+        """Stop a gateway gracefully."""
+        gateway = await self._pick_busy_gateway(rng)
+        gateway.request_stop()
+        await self._world.wait_until(lambda: not gateway.is_running, math.inf)
+        gateway.start()
+
+    async def pause_gateway(self, rng: random.Random, seconds: float) -> None:
+        """Suspend a gateway."""
+        if (loop := (await self._pick_busy_gateway(rng)).loop) is not None:
+            loop.pause(seconds)
+
+    async def isolate_gateway(self, rng: random.Random, seconds: float) -> None:
+        """Cut a gateway off from some or all nodes."""
+        gateway, share = await self._pick_busy_gateway(rng), rng.choice((0.5, 1))
+        servers = [server.host.address for server in self._cluster.servers if rng.random() < share]
+        await self._separate([gateway.host.address], servers, seconds)
+
+    async def wrong_gateway_clock(self, rng: random.Random, seconds: float) -> None:
+        """Step a gateway's wall clock, and let its clocks drift for good. No check is relaxed for this (G3)."""
+        host = self._pick_gateway(rng).host
+        host.wall_error_s = rng.choice((-1, 1)) * rng.choice(_CLOCK_ERRORS_S)
+        host.set_clock_rate(rng.choice(_CLOCK_RATES))
+        self._world.log("nemesis", f"sets its clock off by {host.wall_error_s} s, at {host.clock_rate} times the rate")
 
     # The network.
 

@@ -109,7 +109,7 @@ class NodeProcess:
             scenario.operations_max,
             rejoin=startup.may_give_up_id,
             base_capacity=scenario.capacity,
-            script_worker=_InlineWorker(loop),
+            script_worker=InlineWorker(loop),
         )
         try:
             await run.serve(startup, options, partial(ask_to_join, connect=new_client), self)
@@ -190,7 +190,7 @@ class _NodeLog(Log):
         self._cluster.on_event(self._server, event)
 
 
-class _InlineWorker:
+class InlineWorker:
     """Evaluates Redis transactions with the worker's code, after a delay instead of in a child process."""
 
     def __init__(self, loop: ProcessLoop) -> None:
@@ -216,6 +216,8 @@ class Cluster:
     def __init__(self, world: World) -> None:
         self.world = world
         self.servers: list[Server] = []
+        self.gateway_addresses: list[str] = []
+        """The Redis listeners of the gateways, if there are any."""
         self.on_event: Callable[[Server, str], None] = lambda server, event: None
         self.on_file_change: Callable[[Server], None] = lambda server: None
         self._maps: dict[int, ClusterMap] = {}

@@ -4,6 +4,7 @@ Faults destroy a disk only if every replica set keeps a majority, so the cluster
 """
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
@@ -18,6 +19,7 @@ from paxoskv.sim.history.transaction import Action
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
+from paxoskv.sim.system.gateways import GatewayServer
 from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
@@ -96,6 +98,35 @@ class Recovery:
 
             await self._repeat(f"a write through node {member.id}", write, member.id)
         await self._repeat("reading all keys", self._read_all)
+
+    async def check_gateways(self, gateways: Sequence[GatewayServer]) -> None:
+        """Check that each gateway serves a write, finishes its operations, and stops when asked. Raises Stalled."""
+        for gateway in gateways:
+            await self._check_gateway(gateway)
+        await self._repeat("reading all keys", self._read_all)
+
+    async def _check_gateway(self, gateway: GatewayServer) -> None:
+        async def write(_: Client) -> None:
+            if not set(gateway.endpoints).intersection(self._cluster.endpoints()):
+                gateway.kill()  # Its endpoints have all left, so the operator gives it new ones.
+            gateway.start()  # A graceful stop may have outlasted the faults.
+            reply = b"no reply"
+            with contextlib.suppress(OSError):
+                async with asyncio.timeout(_CALL_S):
+                    reader, writer = await asyncio.open_connection(*gateway.redis_address)
+                    with contextlib.closing(writer):
+                        writer.write(b"INCR probe/gateway\r\n")
+                        reply = await reader.readline()
+            if not reply.startswith(b":"):
+                raise Unavailable(repr(reply))
+
+        world, name = self._world, gateway.host.name
+        await self._repeat(f"a write through {name}", write)
+        if not await world.wait_until(lambda: not gateway.in_flight, _SERVICE_S):
+            raise Stalled(f"{name} still has {gateway.in_flight} operations after {_SERVICE_S:.0f} s without clients")
+        gateway.request_stop()
+        if not await world.wait_until(lambda: not gateway.is_running, _SERVICE_S):
+            raise Stalled(f"{name} does not stop")
 
     async def check_transactions(self, workload: TransactionWorkload) -> None:
         """Check that reads alone remove all guards (X16), and commit a transaction. Raises Stalled."""

@@ -5,7 +5,7 @@ import asyncio
 import contextlib
 from typing import Any, Final, NamedTuple
 
-from paxoskv.check.history import Answer
+from paxoskv.check.history import Answer, Operation
 from paxoskv.core import operations
 from paxoskv.core.address import Address
 from paxoskv.sim.system.clients import LEDGERS
@@ -31,7 +31,7 @@ def new_workload(cluster: Cluster) -> Workload:
 
 
 class RedisClient(abc.ABC):
-    """One client process. It connects to a random member, and to another after any failure."""
+    """One client process. It connects to a random gateway or else member, and to another after any failure."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
@@ -47,7 +47,7 @@ class RedisClient(abc.ABC):
         while not world.is_calm:
             with contextlib.suppress(OSError, EOFError):
                 async with asyncio.timeout(_CONNECT_S):
-                    address = Address.parse(rng.choice(self._cluster.endpoints()))
+                    address = Address.parse(rng.choice(self._cluster.gateway_addresses or self._cluster.endpoints()))
                     self._reader, self._writer = await asyncio.open_connection(*address)
                 with contextlib.closing(self._writer):
                     while not world.is_calm and rng.random() < 0.95:
@@ -83,10 +83,16 @@ class RedisClient(abc.ABC):
 
     async def _pipeline(self) -> None:
         """Send several calls at once, each as a plain command or as a transaction."""
+        requests = (self._draw() for _ in range(self._rng.choice(_PIPELINES)))
+        await self._pipeline_of([(request, self._commands_of(request)) for request in requests])
+
+    def _commands_of(self, request: Request) -> list[Command]:
+        return _transaction_of(request) if self._rng.random() < 0.4 else [command_of(request)]
+
+    async def _pipeline_of(self, requests: list[tuple[Request, list[Command]]]) -> list[Operation]:
+        """Send each request as its commands, and return the calls as the history has recorded them."""
         calls = []
-        for _ in range(self._rng.choice(_PIPELINES)):
-            request, is_transaction = self._draw(), self._rng.random() < 0.4
-            commands = _transaction_of(request) if is_transaction else [_command_of(request)]
+        for request, commands in requests:
             number = self._history.begin(self._name, operations.KIND_NAMES[request[0]], *request[1:])
             calls.append((number, request[0], len(commands)))
             self._send(commands)
@@ -97,6 +103,7 @@ class RedisClient(abc.ABC):
             if not self._record_error(number, reply):
                 self._world.marks["redis transaction" if count > 1 else "redis command"] += 1
                 self._history.complete(number, "ok", _result_of(kind, reply))
+        return [self._history.operations[number] for number, _, _ in calls]
 
     def _record_error(self, number: int, reply: object) -> bool:
         if outcome := self._outcome_of_error(reply):
@@ -151,8 +158,11 @@ class RedisWorkload(RedisClient):
             self._history.complete(number, "failed" if reply is None else "ok")
 
 
-def _command_of(request: Request) -> Command:
+def command_of(request: Request) -> Command:
+    """Return the plain command for a request without a condition."""
     kind, key, argument, _ = request
+    if kind == operations.INCR:
+        return [b"INCRBY", key, str(argument).encode()]
     names = {
         operations.GET: b"GET",
         operations.PUT: b"SET",
@@ -166,7 +176,7 @@ def _command_of(request: Request) -> Command:
 def _transaction_of(request: Request) -> list[Command]:
     """Return a transaction that equals the request only if it is atomic. Its last reply is the request's."""
     kind, key, argument, _ = request
-    steps = [_command_of(request)]
+    steps = [command_of(request)]
     if kind == operations.APPEND:
         assert isinstance(argument, bytes)
         steps = [[b"APPEND", key, argument[:2]], [b"APPEND", key, argument[2:]]]

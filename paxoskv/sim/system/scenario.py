@@ -56,6 +56,8 @@ TRIALS: Final = (*LIGHT_TRIALS, *LOAD_TRIALS, *DAMAGE_TRIALS)
 TRIAL_NODES_MIN: Final = 3
 # Faults that wait for a node to run a transaction, and then strike it.
 COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-coordinator")
+# Faults of a gateway's process, network and clock.
+GATEWAY_FAULTS: Final = ("kill-gateway", "restart-gateway", "pause-gateway", "isolate-gateway", "wrong-gateway-clock")
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
@@ -147,6 +149,8 @@ class Scenario:
     """Clients whose writes are conditional on a lock."""
     hashing: float = 0.0
     """The share of native clients that spread their keys by hash under either routing setting, as released ones do."""
+    gateways: int = 0
+    """If there are any, all Redis clients use them."""
 
     @property
     def has_transactions(self) -> bool:
@@ -252,6 +256,22 @@ def add_transactions(scenario: Scenario) -> Scenario:
     )
 
 
+def add_gateways(scenario: Scenario) -> Scenario:
+    """Put gateways between the Redis clients and the nodes, and add faults of the gateways."""
+    rng, duration_s = random.Random(f"{scenario.seed} gateways"), scenario.duration_s
+    added = [
+        Fault(kind, duration_s * rng.random() ** 1.5, _draw_duration(rng, duration_s), rng.getrandbits(32))
+        for kind in rng.choices(GATEWAY_FAULTS, k=rng.choice((0, 1, 2, 4)))
+    ]
+    return replace(
+        scenario,
+        faults=tuple(sorted([*scenario.faults, *added], key=lambda fault: fault.start_s)),
+        gateways=rng.choice((1, 2)),
+        redis_clients=rng.choice((2, 3)),
+        transaction_redis_clients=rng.choice((1, 2)) if scenario.has_transactions else 0,
+    )
+
+
 def only_transactions(scenario: Scenario) -> Scenario:
     """Return a short run that has transactions and none of the other workloads."""
     rng = random.Random(f"{scenario.seed} only transactions")
@@ -297,6 +317,7 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
         transaction_clients=0,
         transaction_redis_clients=0,
         fencers=0,
+        gateways=0,
         **_NO_WORKLOADS,
     )
 

@@ -14,6 +14,7 @@ from paxoskv.sim.system.scenario import (
     OPERATIONS,
     TRIAL_NODES_MIN,
     Scenario,
+    add_gateways,
     add_transactions,
     draw,
     economize,
@@ -24,10 +25,11 @@ from paxoskv.sim.system.simulation import simulate
 
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
-    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing"),
+    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing", "gateways"),
 )
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
+_GATEWAYS_SHARE: Final = 0.25
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
 _LOAD_TRIALS_SHARE: Final = 0.01
@@ -54,7 +56,7 @@ class SystemSimulations:
     changes: tuple[str, ...] = ()
     replicas: int = 0
     transactions: bool | None = None
-    """True for short runs with only transactions, and False for runs with neither them nor trials."""
+    """True for short runs with only transactions. False for runs without transactions, trials or gateways."""
 
     def configuration(self, seed: int) -> Scenario:
         """Return the scenario of a seed. Raises ValueError if the overrides are invalid for it."""
@@ -70,6 +72,9 @@ class SystemSimulations:
                 scenario = only_trial(scenario, rng.choice(LIGHT_TRIALS if share < _TRIALS_SHARE else LOAD_TRIALS))
             elif share > 1 - _DAMAGE_TRIALS_SHARE:
                 scenario = only_trial(scenario, rng.choice(DAMAGE_TRIALS))
+        may_have_gateways = self.transactions is None and not scenario.trial
+        if may_have_gateways and random.Random(f"{seed} has a gateway").random() < _GATEWAYS_SHARE:
+            scenario = add_gateways(scenario)
         return change(scenario, self.changes)
 
     def simulate(self, seed: int) -> Report:
@@ -97,5 +102,9 @@ def change(scenario: Scenario, changes: Sequence[str]) -> Scenario:
         name, value = parse(text, _PARAMETERS)
         if name == "faults":
             value = keep_faults(scenario.faults, value, scenario.seed)
+        elif name == "gateways" and value and not scenario.gateways:
+            if scenario.trial:
+                continue  # A trial has no Redis clients.
+            scenario = add_gateways(scenario)
         scenario = only_trial(scenario, value) if name == "trial" else replace(scenario, **{name: value})
     return scenario

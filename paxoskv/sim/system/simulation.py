@@ -17,13 +17,14 @@ from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.faults import Nemesis
+from paxoskv.sim.system.gateways import GatewayServer, GatewayWorkload
 from paxoskv.sim.system.history import TRANSACTION_PREFIX
 from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
-from paxoskv.sim.system.scenario import COMMANDS, ROUTING_COMMANDS, Fault, Scenario
+from paxoskv.sim.system.scenario import COMMANDS, GATEWAY_FAULTS, ROUTING_COMMANDS, Fault, Scenario
 from paxoskv.sim.system.transactions import fencing
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.redis import RedisTransactions
@@ -53,7 +54,8 @@ class _Simulation:
     def __init__(self, world: World) -> None:
         self._world = world
         self._cluster = Cluster(world)
-        self._nemesis = Nemesis(self._cluster)
+        self._gateways = [GatewayServer(self._cluster) for _ in range(world.scenario.gateways)]
+        self._nemesis = Nemesis(self._cluster, self._gateways)
         self._operator = Operator(self._cluster)
         self._lockers = Lockers(world)
         self._quitters: dict[Quitter, ProcessLoop] = {}
@@ -90,6 +92,8 @@ class _Simulation:
         world, cluster, rng = self._world, self._cluster, self._world.new_rng("director")
         for server in cluster.servers:
             server.start()
+        for gateway in self._gateways:
+            gateway.start()
         if rng.random() < 0.8:  # In the other runs, faults and clients start while the cluster is still forming.
             await world.wait_until(cluster.has_formed, _FORMATION_S_MAX)
         world.faults_end_at = world.scheduler.now + world.scenario.duration_s
@@ -110,6 +114,8 @@ class _Simulation:
         world.scheduler.is_stopped = True
 
     async def _inject(self, fault: Fault) -> None:
+        if fault.kind in GATEWAY_FAULTS and not self._gateways:  # After `--change gateways=0`.
+            return
         await asyncio.sleep(fault.start_s)
         self._world.marks[f"fault {fault.kind}"] += 1
         self._world.log("director", f"begins {fault.kind}, for {fault.duration_s:.3f} s")
@@ -131,6 +137,8 @@ class _Simulation:
             return
         if world.scenario.leases:  # First, since its renewals can saturate a cluster with tiny limits.
             await recovery.check_leases(self._leases)
+        if self._gateways:
+            await recovery.check_gateways(self._gateways)
         if self._transactions is not None:
             await recovery.check_transactions(self._transactions)
         watchers = [watcher for watcher, loop in self._watchers.items() if loop.is_alive]
@@ -153,7 +161,10 @@ class _Simulation:
             native = NativeWorkload(world, f"client-{number}", kv, workload)
             self._start_client(f"client-{number}", partial(native.run, share, scenario.cold_keys * (number == 1)))
         for number in range(1, scenario.redis_clients + 1):
-            redis = redis_client.RedisWorkload(self._cluster, f"redis-{number}", redis_workload)
+            kind = GatewayWorkload if self._gateways else redis_client.RedisWorkload
+            redis = kind(self._cluster, f"redis-{number}", redis_workload)
+            if isinstance(redis, GatewayWorkload):
+                self._expirers.append(redis.expirer)
             self._start_client(f"redis-{number}", partial(redis.run, share))
         for number in range(1, scenario.lockers + 1):
             self._start_native(f"locker-{number}", partial(self._lockers.run, f"locker-{number}"))

@@ -13,7 +13,7 @@ from paxoskv.cli import main
 from paxoskv.core.errors import StorageError
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.engine import run
-from paxoskv.sim.system.branches import RARE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
+from paxoskv.sim.system.branches import GATEWAY_BRANCHES, RARE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
 from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.nodes import INJECTED_FAILURE
 from paxoskv.sim.system.scenario import TRANSACTION_OPERATIONS, TRIALS, Fault, draw
@@ -91,7 +91,7 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
         unreached = set(TRANSACTION_BRANCHES)
     else:
         simulations = SystemSimulations(mode, transactions=False)
-        unreached = set(RARE_BRANCHES[mode]).difference(TRANSACTION_BRANCHES, TRIAL_BRANCHES)
+        unreached = set(RARE_BRANCHES[mode]).difference(GATEWAY_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES)
     for report in map(simulations.simulate, [*FIRST_SEEDS.get((mode, flag), ()), *range(SEEDS_MAX)]):
         assert report.failure is None, f"paxoskv simulate --system {flag} --mode {mode} --seeds {report.seed}"
         totals.add(report)
