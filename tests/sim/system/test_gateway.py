@@ -1,0 +1,253 @@
+"""A gateway keeps the order of writes (G1), leaves TTLs to the nodes (G3), and commits programs once (G5)."""
+
+import asyncio
+import contextlib
+import json
+
+import pytest
+from harness.rules import Rules
+
+from paxoskv.core.address import Address
+from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
+from sim.system.gateways import INCR, Redis, acquire, at_first_evaluation, blocked, first_node, http, start_gateway
+from sim.system.scripted import run
+from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
+
+MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
+NODES = (1, 2, 3)
+ORDER = "gateway.write_order:"
+LINE = ORDER + "_Line."
+rules = Rules()
+
+
+async def connect(stage):
+    gateway = await start_gateway(stage)
+    return gateway, await Redis.open(gateway.redis_address)
+
+
+# Order.
+
+
+@rules.catches(
+    "G1",
+    "no line",
+    ORDER + "WriteOrder.submit",
+    "name = session, write.key",
+    "name = session, id(write)",
+    "paxos",
+)
+@MODES
+def test_a_small_write_does_not_overtake_a_large_one_that_waits_at_a_frozen_node(mode):
+    """The client hedges a small write sooner than a large one."""
+
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        await redis.call("SET k first")
+        with stage.paused(first_node(gateway, "k")):
+            assert await redis.pipeline("SET k " + "x" * 20_000, "SET k last") == ["OK", "OK"]
+        await asyncio.sleep(0.5)
+        assert (await kv.get("k")).value == b"last"
+
+    run(script, mode)
+
+
+@rules.catches(
+    "G1", "sent after a doubt", LINE + "_continue", "result.status == errors.OutcomeUnknown.status", "False", "paxos"
+)
+@MODES
+def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with blocked(stage, [gateway.host], NODES):
+            redis.send("APPEND k a")
+            await asyncio.sleep(2)
+            redis.send("APPEND k b", "APPEND k c")
+            assert (await redis.read()).startswith("-UNKNOWN")
+        assert all("not sent" in str(reply) for reply in await redis.read_many(2))
+        await asyncio.sleep(0.5)
+        assert (await kv.get("k")).value in (None, b"a")
+
+    run(script, mode)
+
+
+@rules.catches("G1", "a run is reversed", ORDER + "_request_of", "in run]", "in run[::-1]]", "paxos", "APPEND")
+@MODES
+@pytest.mark.parametrize("command", ["APPEND", "INCRBY"])
+def test_a_run_or_sum_whose_reply_is_lost_takes_effect_once_and_in_order(mode, command):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        numbers, node = range(1, 66), first_node(gateway, "k")
+        redis.send(*[f"{command} k {number}" for number in numbers])
+        replies = [await redis.read()]  # The first write has gone alone, and the others are now in flight.
+        with blocked(stage, [node], [gateway.host]):
+            replies += await redis.read_many(64)
+        states = [numbers[:count] for count in numbers]
+        values = ["".join(map(str, each)) if command == "APPEND" else str(sum(each)) for each in states]
+        assert replies == list(map(len if command == "APPEND" else int, values))
+        assert (await kv.get("k")).value.decode() == values[-1]
+        assert gateway.gateway.host.relay.resent == 1
+
+    run(script, mode)
+
+
+def test_a_hundred_pipelined_writes_to_one_key_take_less_time_than_ten_single_ones():
+    async def script(stage, kv):
+        _, redis = await connect(stage)
+        for command in ("INCR n", "APPEND text x", "SET k v"):
+            began = stage.now
+            for _ in range(10):
+                await redis.call(command)
+            single_s, began = stage.now - began, stage.now
+            assert await redis.call(*[command] * 100) in (110, "OK")
+            assert stage.now - began < single_s, command
+
+    run(script)
+
+
+FAILING_PIPELINES = [
+    ["SET $ text", "INCR $", "INCR $", "INCRBY $ 5"],
+    ["SET $ text", "INCR $", "APPEND $ x", "SET $ 1", "INCR $", "APPEND $ x", "INCR $", "INCR $", "SET $ 7", "INCR $"],
+    [f"SET $ {INTEGER_MAX - 2}", *["INCR $"] * 5, "DECR $", "INCR $"],
+    [f"SET $ {INTEGER_MIN + 4}", "DECRBY $ 3", "DECRBY $ 3", "DECRBY $ 1", "DECRBY $ 0"],
+    [f"SET $ {INTEGER_MAX - 2}", "INCRBY $ 5", "DECRBY $ 5", "INCRBY $ 0"],
+    [f"SET $ {INTEGER_MIN}", *[f"INCRBY $ {INTEGER_MAX}"] * 3],
+    ["SET $ 1 EX 100", "INCRBY $ 0", "INCR $", "EXPIRE $ 50", "APPEND $ 0", "INCR $", "TTL $"],
+    ["DEL $", "EXPIRE $ 9", "APPEND $ a", "PEXPIRE $ 0", "APPEND $ b", "DEL $", "DEL $", "APPEND $ c"],
+    ["SET $ a", "APPEND $ b", "SETRANGE $ 99999999 x", "APPEND $ c", "APPEND $ d", "APPEND $ e"],
+    ["SET $ a", "APPEND $ b", "SETRANGE $ {last} x", "APPEND $ c", "APPEND $ c", "SET $ d", "APPEND $ e"],
+]
+
+
+@rules.catches("G1", "signs are mixed", ORDER + "_summable_amounts", "amount * total < 0", "False", "paxos")
+@rules.catches("G1", "a sum overflows", LINE + "_finish_sum", "result.status == INTEGER_OVERFLOW", "False", "paxos")
+@rules.catches("G1", "the first is blamed", LINE + "_results_of", "if answer.failed:", "if False:", "paxos")
+@rules.catches("G1", "a run fails as a whole", LINE + "_results_of", "results * count", "results * len(run)", "paxos")
+@MODES
+def test_runs_and_sums_with_failing_members_get_the_replies_of_a_node(mode):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        node, last = (
+            await Redis.open(Address.parse(stage.server(1).client_address)),
+            gateway.gateway.host.value_bytes_max - 1,
+        )
+        for number, pipeline in enumerate(FAILING_PIPELINES):
+            commands = [command.format(last=last) for command in (*pipeline, "GET $")]
+            expected = await node.pipeline(*[each.replace("$", f"node/{number}") for each in commands])
+            assert await redis.pipeline(*[each.replace("$", f"gateway/{number}") for each in commands]) == expected
+
+    run(script, mode)
+
+
+# TTLs.
+
+
+@rules.catches("G3", "as a time", "gateway.relay:operands_of", "type(each) is TimedOperation", "False", "paxos")
+@rules.catches("G3", "as a time in MULTI", "gateway.programs:_actions_of", "lifetimes_ms.get(key)", "None", "paxos")
+@MODES
+def test_a_gateway_whose_clock_is_behind_shortens_no_ttl(mode):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        gateway.host.wall_error_s = -3600
+        gateway.host.set_clock_rate(0.1)
+        await asyncio.sleep(5)
+        assert cluster_ms(stage) - gateway.gateway.host.wall_ms() > 4000
+        await redis.call("SET plain v EX 60", "SET expire v", "EXPIRE expire 60", *["SET run v EX 60"] * 5)
+        await redis.call("EVAL \"return redis.call('set', KEYS[1], 'v', 'EX', 60)\" 1 script")
+        await redis.call("MULTI", "SET multi v EX 60", "SET moved v EX 60", "RENAME moved renamed", "EXEC")
+        await http(gateway.api_address, "PUT kv/http?ttl=60", "v")
+        await http(gateway.api_address, "POST txn", json.dumps([{"op": "put", "key": "txn", "value": "v", "ttl": 60}]))
+        await acquire(gateway, "?ttl=60")
+        for key in ("plain", "expire", "run", "script", "multi", "renamed", "http", "txn", "lock"):
+            assert await kv.ttl(key) == pytest.approx(60, abs=0.5), key
+
+    run(script, mode)
+
+
+def cluster_ms(stage):
+    return stage.host(1).wall_ms()
+
+
+@rules.catches(
+    "G3", "the gateway expires keys", "gateway.host:GatewayHost.__init__", "keys = False", "keys = True", "paxos"
+)
+@rules.catches("G3", "a TTL is dropped", "gateway.programs:_Steps._entry_of", "= result.expires_at", "= 0", "paxos")
+@MODES
+def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_ttl(mode):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        gateway.host.wall_error_s = 3600
+        gateway.host.set_clock_rate(10)
+        await asyncio.sleep(0.5)
+        await kv.put("k", "1", ttl=1)
+        assert gateway.gateway.host.expiry_ms() - cluster_ms(stage) > 1000
+        assert await redis.call("GET k") == "1"
+        assert await redis.call(f"EVAL {INCR} 1 k") == 2
+        assert await redis.call("MULTI", "INCR k", "INCR other", "EXEC") == [3, 1]
+        assert await http(gateway.api_address, "GET kv/k") == (200, "3")
+        assert await kv.ttl("k") == pytest.approx(0.85, abs=0.15)
+
+    run(script, mode)
+
+
+# Scripts and MULTI.
+
+PROGRAMS = {
+    "script": [f"EVAL {INCR} 1 a"],
+    "script on two keys": [f"EVAL {INCR} 2 a b"],
+    "multi": ["MULTI", "INCR b", "INCR a", "EXEC"],
+}
+EACH_PROGRAM = pytest.mark.parametrize(
+    ("mode", "program"), [*[("paxos", each) for each in PROGRAMS], ("raft", "multi")]
+)
+
+
+@rules.catches(
+    "G5", "unchecked", "gateway.programs:commit_program", "workspace.record_read(key, entry)", "pass", "paxos", "multi"
+)
+@rules.catches(
+    "G5",
+    "unchecked on one key",
+    "server.redis.atomic.batch:JobBatch._write",
+    "state.value, read.version",
+    "state.value, None",
+    "paxos",
+    "script",
+)
+@EACH_PROGRAM
+def test_a_program_whose_key_changes_before_its_commit_is_evaluated_again(mode, program):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with at_first_evaluation(lambda: gateway.loop.pause(0.9)) as evaluations:
+            reply = asyncio.create_task(redis.call(*PROGRAMS[program]))
+            await stage.until(lambda: evaluations)
+            assert (await kv.incr("a", 10)).value == 10
+            assert await reply in (11, [1, 11])
+        assert (await kv.get("a")).value == b"11"
+
+    run(script, mode)
+
+
+@rules.catches(
+    "G5",
+    "a doubt counts as a conflict",
+    "client.transactions.transact:Transact._finish",
+    "release_hold(hold)",
+    "return False",
+    "paxos",
+    "multi",
+)
+@EACH_PROGRAM
+def test_a_program_whose_commit_is_in_doubt_is_not_evaluated_again(mode, program):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with contextlib.ExitStack() as stack:
+            lose_replies = blocked(stage, NODES, [gateway.host])
+            evaluations = stack.enter_context(at_first_evaluation(lambda: stack.enter_context(lose_replies)))
+            assert (await redis.call(*PROGRAMS[program])).startswith("-UNKNOWN")
+        await asyncio.sleep(0.5)
+        assert (len(evaluations), (await kv.get("a")).value) == (1, b"1")
+
+    run(script, mode)
+
+
+test_mutant = rules.mutant_test()
