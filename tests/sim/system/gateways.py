@@ -43,6 +43,12 @@ def blocked(stage, senders, receivers):
         network.retransmit()
 
 
+def reset_connections(stage, host, node):
+    for end in list(stage.world.network.connections):
+        if end.route == (host.address, stage.host(node).address):
+            end.cut()
+
+
 @contextlib.contextmanager
 def at_first_evaluation(action):
     """Call `action` when a script or MULTI has read its keys. Yields the list of all evaluations."""

@@ -9,7 +9,18 @@ from harness.rules import Rules
 
 from paxoskv.core.address import Address
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
-from sim.system.gateways import INCR, Redis, acquire, at_first_evaluation, blocked, first_node, http, start_gateway
+from sim.system.gateways import (
+    INCR,
+    Redis,
+    acquire,
+    at_first_evaluation,
+    blocked,
+    client_of,
+    first_node,
+    http,
+    reset_connections,
+    start_gateway,
+)
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
@@ -68,6 +79,27 @@ def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode):
         assert (await kv.get("k")).value in (None, b"a")
 
     run(script, mode)
+
+
+@rules.catches(
+    "G1",
+    "started after a doubt",
+    "server.redis.pipeline:Pipeline.record_result",
+    "result.status == _UNKNOWN",
+    "False",
+)
+def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with blocked(stage, [gateway.host], NODES):
+            redis.send("SET k 1", "SET k 2 NX", f"EVAL {INCR} 1 k", "DEL k", "SET k 3")
+            await asyncio.sleep(3.1)
+        first, *others = await redis.read_many(5)
+        assert first.startswith("-UNKNOWN")
+        assert all("not sent" in str(reply) for reply in others), others
+        assert await redis.call("GET k") in (None, "1")
+
+    run(script)
 
 
 @rules.catches("G1", "a run is reversed", ORDER + "_request_of", "in run]", "in run[::-1]]", "paxos", "APPEND")
@@ -179,7 +211,8 @@ def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_tt
         gateway.host.set_clock_rate(10)
         await asyncio.sleep(0.5)
         await kv.put("k", "1", ttl=1)
-        assert gateway.gateway.host.expiry_ms() - cluster_ms(stage) > 1000
+        # Every probe corrects the estimate, so drift alone would put it beyond the expiry only now and then.
+        gateway.gateway.cluster.passed_ms = lambda: cluster_ms(stage) + 60_000
         assert await redis.call("GET k") == "1"
         assert await redis.call(f"EVAL {INCR} 1 k") == 2
         assert await redis.call("MULTI", "INCR k", "INCR other", "EXEC") == [3, 1]
@@ -187,6 +220,26 @@ def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_tt
         assert await kv.ttl("k") == pytest.approx(0.85, abs=0.15)
 
     run(script, mode)
+
+
+@rules.catches("G3", "one node's time counts", "gateway.cluster:ClusterView.passed_ms", "links), 2)", "links), 1)")
+def test_a_script_does_not_delete_a_key_because_the_only_connected_node_has_a_fast_clock():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        expire_at = "EVAL \"return redis.call('pexpireat', KEYS[1], ARGV[1])\" 1"
+        await redis.pipeline("SET past v", "SET k v", f"{expire_at} past {cluster_ms(stage) - 2000}")
+        assert (await kv.get("past")).value is None
+        links = client_of(gateway)._router.links
+        with stage.cut_link(gateway.host, 2), stage.cut_link(gateway.host, 3):
+            for node in (2, 3):
+                reset_connections(stage, gateway.host, node)
+            await asyncio.sleep(0.1)
+            (link,) = [each for each in links if each.usable]
+            link.connection.clock_offset_ms += 3_600_000  # As from a node that reports its own wrong clock.
+            assert await redis.call(f"{expire_at} k {cluster_ms(stage) + 60_000}") == 1
+        assert await kv.ttl("k") == pytest.approx(60, abs=1)
+
+    run(script)
 
 
 # Scripts and MULTI.

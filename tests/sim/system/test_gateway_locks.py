@@ -6,7 +6,7 @@ import contextlib
 import pytest
 from harness.rules import Rules
 
-from sim.system.gateways import acquire, client_of, commit, first_node, http, start_gateway
+from sim.system.gateways import acquire, client_of, commit, first_node, http, reset_connections, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
@@ -143,12 +143,6 @@ def test_a_delayed_write_does_not_bring_back_the_value_of_a_holder():
         assert (await http(gateway.api_address, "GET kv/lock"))[0] == 404
 
     run(script)
-
-
-def reset_connections(stage, host, node):
-    for end in list(stage.world.network.connections):
-        if end.route == (host.address, stage.host(node).address):
-            end.cut()
 
 
 test_mutant = rules.mutant_test()
