@@ -129,7 +129,8 @@ async def trim_first(self):
     await checkpoint(self)
 
 
-def write_unconditionally(self, state, read):
+def write_unconditionally(self, response, read):
+    state = response.writes[self._key]
     kind = operations.DELETE if state.value is None else operations.PUT
     return Operation(kind, self._key, state.value)
 
