@@ -236,6 +236,7 @@ def test_a_script_does_not_delete_a_key_because_the_only_connected_node_has_a_fa
             await asyncio.sleep(0.1)
             (link,) = [each for each in links if each.usable]
             link.connection.clock_offset_ms += 3_600_000  # As from a node that reports its own wrong clock.
+            gateway.gateway.cluster._read_clocks()
             assert await redis.call(f"{expire_at} k {cluster_ms(stage) + 60_000}") == 1
         assert await kv.ttl("k") == pytest.approx(60, abs=1)
 
