@@ -67,7 +67,7 @@ class _SharedSession(Session):
 
 
 class ClusterView:
-    """Follows the cluster through the gateway's client, while `follow` runs."""
+    """Follows the cluster through the gateway's client, while its two `follow_` methods run."""
 
     def __init__(self, client: Client, has_login: bool, log: Log) -> None:
         self.name = ""
@@ -91,8 +91,8 @@ class ClusterView:
         self._connected_at = math.inf
         self._has_transactions = True
         self._probed_at = -math.inf
-        self._missed_probes: dict[Connection, int] = {}
-        """For how many intervals in a row nothing has arrived on each connection."""
+        self._missed_probes: dict[Link, int] = {}
+        """For how many intervals in a row nothing has arrived from each node."""
         self._is_healthy = True
         """The outcome of the latest health check."""
         self._problem: str | None = None
@@ -156,10 +156,16 @@ class ClusterView:
             self._offset_ms = max(self._offsets_ms)
             self._delay_ms = 1000 * median.probes.round_trip_s + _ROUNDING_MS
 
-    async def follow(self) -> None:
-        """Keep the time and the rights current, and log when the cluster is lost or reached, until cancelled."""
+    async def follow_nodes(self) -> None:
+        """Keep the time and the state of each node current, until cancelled."""
         while True:
             self._probe_nodes()
+            await asyncio.sleep(_REFRESH_S)
+            self._read_clocks()
+
+    async def follow_rights(self) -> None:
+        """Keep the rights current, and log when the cluster is lost or reached, until cancelled."""
+        while True:
             error = await self._read_rights()
             self._report(error)
             is_refused = isinstance(error, errors.AuthenticationFailed)
@@ -167,28 +173,26 @@ class ClusterView:
                 self.needs_login = self._has_login or is_refused
                 self.has_answered.set()
             await asyncio.sleep(_REFRESH_S if self.has_answered.is_set() else _RETRY_S)
-            self._read_clocks()
 
     def _probe_nodes(self) -> None:
         """Ask each node for its time, and log those that have stopped answering. Calls may never go to a spare node."""
         missed = {}
         for link in self._router.links:
-            if (connection := link.connection) is None or not connection.verified:
-                continue
-            before = self._missed_probes.get(connection, 0)
-            if not connection.probes.unanswered:
+            connection, before = link.connection, self._missed_probes.get(link, 0)
+            if connection is not None and connection.verified and not connection.probes.unanswered:
                 connection.probe()
-            missed[connection] = before + 1 if connection.heard_at < self._probed_at else 0
-            if missed[connection] == _MISSED_PROBES_MAX:
+            missed[link] = 0 if connection is not None and connection.heard_at >= self._probed_at else before + 1
+            if missed[link] == _MISSED_PROBES_MAX:
                 self._log.warning("node does not respond", address=link.address)
-            elif before >= _MISSED_PROBES_MAX and not missed[connection]:
+            elif before >= _MISSED_PROBES_MAX and not missed[link]:
                 self._log.info("node responds again", address=link.address)
         self._missed_probes, self._probed_at = missed, self._loop.time()
 
     def responds(self, link: Link) -> bool:
         """Whether a node is connected, and has answered the latest calls and probes."""
-        connection = link.connection
-        return link.usable and connection is not None and self._missed_probes.get(connection, 0) < _MISSED_PROBES_MAX
+        if not link.usable or link.connection is None:
+            return False
+        return link.connection.heard_at >= self._probed_at or self._missed_probes.get(link, 0) < _MISSED_PROBES_MAX
 
     async def _read_rights(self) -> errors.PaxosKVError | None:
         try:

@@ -94,7 +94,8 @@ class Gateway:
         settings = self._settings
         self.host.pauses.start()
         self._spawn(self._check_pauses())
-        self._spawn(self.cluster.follow())
+        self._spawn(self.cluster.follow_nodes())
+        self._spawn(self.cluster.follow_rights())
         # These two import aiohttp, which is slow, so they come before any caller is accepted.
         accept_http = None if settings.api is None else self._prepare_api(settings.api)
         if settings.http is not None:

@@ -99,12 +99,15 @@ def test_the_metrics_count_the_requests_of_both_apis_and_name_no_key(cluster, cl
     api("PUT kv/secret", b"2")
     for _ in range(3):
         client.get("secret")
+    assert [api("POST lock/secret-lock?wait=0&ttl=60").status for _ in range(2)] == [200, 409]
     after = eventually(has_settled)
 
     counts = [name for name in after if name.startswith(("requests_total", "request_duration_seconds_count"))]
     assert {name: growth for name in counts if (growth := after[name] - before.get(name, 0))} == {
         'requests_total{operation="put",result="ok"}': 2,
         'requests_total{operation="get",result="ok"}': 3,
+        'requests_total{operation="lock",result="ok"}': 1,
+        'requests_total{operation="lock",result="condition-failed"}': 1,
         'request_duration_seconds_count{operation="put"}': 2,
         'request_duration_seconds_count{operation="get"}': 3,
     }

@@ -102,6 +102,26 @@ def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
     run(script)
 
 
+@rules.catches(
+    "G1",
+    "started after a doubt on several keys",
+    "server.redis.pipeline:Pipeline._finish_step",
+    "if is_in_doubt:",
+    "if False:",
+)
+def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        for command in ("MSET k old j old", "DEL k j"):
+            with blocked(stage, [gateway.host], NODES):
+                redis.send(command, "SET k new")
+                assert (await redis.read()).startswith("-UNKNOWN")
+            assert "not sent" in await redis.read()
+            await asyncio.sleep(3)
+
+    run(script)
+
+
 @rules.catches("G1", "a run is reversed", ORDER + "_request_of", "in run]", "in run[::-1]]", "paxos", "APPEND")
 @MODES
 @pytest.mark.parametrize("command", ["APPEND", "INCRBY"])
@@ -243,6 +263,24 @@ def test_a_script_does_not_delete_a_key_because_the_only_connected_node_has_a_fa
     run(script)
 
 
+@rules.catches(
+    "G3", "a new TTL has passed", "gateway.cluster:ClusterView.passed_ms", "*times, self.earliest_ms()", "times"
+)
+def test_a_script_keeps_its_ttl_just_after_the_gateways_machine_was_suspended():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        gateway.loop.pause(600)
+        await asyncio.sleep(5)
+        gateway.host.clock_offset_s -= 5
+        gateway.loop.pause(0)
+        for number in range(12):
+            assert await redis.call("MULTI", f"SET k{number} v EX 3", "EXEC") == ["OK"]
+            assert (await kv.get(f"k{number}")).value == b"v"
+            await asyncio.sleep(0.25)
+
+    run(script)
+
+
 # Scripts and MULTI.
 
 PROGRAMS = {
@@ -302,6 +340,16 @@ def test_a_program_whose_commit_is_in_doubt_is_not_evaluated_again(mode, program
         assert (len(evaluations), (await kv.get("a")).value) == (1, b"1")
 
     run(script, mode)
+
+
+def test_a_program_that_has_no_time_left_for_its_commit_fails_definitely():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with at_first_evaluation(lambda: gateway.loop.pause(3.9)):
+            assert (await redis.call(*PROGRAMS["multi"])).startswith("-TRYAGAIN")
+        assert (await kv.get("a")).value is None
+
+    run(script)
 
 
 test_mutant = rules.mutant_test()

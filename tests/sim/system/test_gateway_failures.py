@@ -6,7 +6,7 @@ import contextlib
 import pytest
 from harness.rules import Rules
 
-from sim.system.gateways import Redis, acquire, blocked, commit, first_node, http, start_gateway
+from sim.system.gateways import Redis, acquire, blocked, client_of, commit, first_node, http, start_gateway
 from sim.system.node_failures import FAILURES
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
@@ -185,6 +185,49 @@ def test_a_stopping_gateway_answers_the_calls_that_it_has_received_and_ends_wait
         assert (await kv.get("lock")).value, "the lock belongs to its holder (G4)"
 
     run(script, mode)
+
+
+@rules.catches(
+    "stop", "taken for idle", "server.redis.connection:RedisConnection._try_leave", "not self._is_draining and", ""
+)
+def test_a_stopping_gateway_does_not_reset_a_client_that_is_still_sending():
+    """A reset could discard the last reply, and the client would then send that command again."""
+
+    async def script(stage, kv):
+        gateway = await start_gateway(stage)
+        redis = await Redis.open(gateway.redis_address)
+        with blocked(stage, (1, 2, 3), [gateway.host]):
+            redis.send("INCR n")
+            await asyncio.sleep(0.01)
+            gateway.request_stop()
+            await asyncio.sleep(1.5)
+        for _ in range(300):
+            redis.send("PING")
+            await asyncio.sleep(0.001)
+        assert await redis.reader.read() == b":1\r\n"
+
+    run(script)
+
+
+def test_an_idle_gateway_reports_a_frozen_node_and_a_lost_quorum():
+    async def script(stage, kv):
+        gateway = await start_gateway(stage)
+        cluster, links = gateway.gateway.cluster, client_of(gateway)._router.links
+
+        def logged(event):
+            return sum(f'event="{event}"' in line for line in stage._lines)
+
+        for count, node in enumerate((1, 2, 3), 1):
+            with stage.paused(node):
+                await asyncio.sleep(3.3)
+                assert [link.node for link in links if not cluster.responds(link)] == [node]
+            await stage.until(lambda: logged("node responds again") == count)  # noqa: B023
+            assert logged("node does not respond") == count
+        with stage.paused(2, 3):
+            assert (await http(gateway.api_address, "GET health"))[0] == 503
+        assert logged("quorum read failed") == 1
+
+    run(script)
 
 
 test_mutant = rules.mutant_test()

@@ -1,0 +1,86 @@
+"""Large pipelines and transactions that a node serves also succeed through a gateway whose link is slow."""
+
+import asyncio
+
+from harness.rules import Rules
+
+from sim.system.gateways import Redis, start_gateway
+from sim.system.scripted import run
+from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
+
+LINE = "gateway.write_order:_Line."
+rules = Rules()
+
+
+async def connect_from_afar(stage, one_way_s):
+    """Return a gateway whose link to the nodes has this further delay, and a connection to it."""
+    gateway, network = await start_gateway(stage), stage.world.network
+    far = {frozenset((gateway.host.address, stage.host(node).address)) for node in (1, 2, 3)}
+    delay_s = network.delay_s
+    network.delay_s = lambda route: delay_s(route) + one_way_s * (frozenset(route) in far)
+    return gateway, await Redis.open(gateway.redis_address)
+
+
+@rules.catches("bulk", "no extension", LINE + "_continue", "now + OPERATION_S_MAX", "0")
+def test_a_line_that_moves_does_not_time_out():
+    async def script(stage, kv):
+        _, redis = await connect_from_afar(stage, 0.05)
+        assert await redis.pipeline(*["INCRBYFLOAT n 1"] * 50) == [str(count) for count in range(1, 51)]
+
+    run(script)
+
+
+@rules.catches("bulk", "extended for nobody", LINE + "_continue", "_is_awaited(self.waiting[0])", "True")
+def test_the_line_of_a_connection_that_was_reset_ends_with_its_timeout():
+    async def script(stage, kv):
+        gateway, redis = await connect_from_afar(stage, 0.05)
+        redis.send(*["INCRBYFLOAT n 1"] * 100)
+        await asyncio.sleep(0.05)
+        redis.writer.close()
+        await asyncio.sleep(3.5)
+        assert gateway.in_flight == 0
+        assert 0 < int((await kv.get("n")).value) < 40
+
+    run(script)
+
+
+@rules.catches("bulk", "extended after a pause", LINE + "_continue", "relay.now()) < deadline", "relay.now()) > 0")
+def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout():
+    async def script(stage, kv):
+        gateway, redis = await connect_from_afar(stage, 0.01)
+        redis.send(*["INCRBYFLOAT n 1"] * 5)
+        await asyncio.sleep(0.005)
+        gateway.loop.pause(10)
+        first, *others = await redis.read_many(5)
+        assert (first, {reply.split()[0] for reply in others}) == ("1", {"-TRYAGAIN"})
+        assert (await kv.get("n")).value == b"1"
+
+    run(script)
+
+
+@rules.catches("bulk", "no window", "server.redis.pipeline:Pipeline.start_commands", "+= _size_of(command)", "+= 0")
+def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds():
+    async def script(stage, kv):
+        gateway, redis = await connect_from_afar(stage, 0)
+        network = stage.world.network
+        stage.limit_bandwidth(10e6, gateway.host)
+        lanes = network.lanes
+        network.lanes = lambda route: [] if stage.here.address in route else lanes(route)
+        assert await redis.pipeline(*[f"SET k{number} {'x' * 200_000}" for number in range(30)]) == ["OK"] * 30
+
+    run(script)
+
+
+def test_a_transaction_on_a_thousand_keys_has_the_time_and_the_room_that_it_has_on_a_node():
+    """The values exceed one answer, and the writes leave no room to name each key twice."""
+
+    async def script(stage, kv):
+        _, redis = await connect_from_afar(stage, 0.005)
+        keys = [f"{number:0100}" for number in range(1000)]
+        await kv.put_many([(key, "x" * 1500) for key in keys])
+        assert await redis.call("MULTI", *[f"SET {key} {'y' * 1000}" for key in keys], "EXEC") == ["OK"] * 1000
+
+    run(script)
+
+
+test_mutant = rules.mutant_test()
