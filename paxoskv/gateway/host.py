@@ -75,7 +75,7 @@ class GatewayHost:
         self.relay = Relay(client, log)
         self.now = machine.monotonic
         self._client, self._cluster = client, cluster
-        self._writes = WriteOrder(self.relay, self._answer, lambda: cluster.has_transactions)
+        self._writes = WriteOrder(self.relay, self._answer, self)
         self._bytes_in_flight = 0
         self._answers: list[tuple[Operation, Result]] = []
         """The results that are delivered in the next iteration of the event loop."""

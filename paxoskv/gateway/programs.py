@@ -86,8 +86,8 @@ async def commit_program(client: Client, transaction: Transaction, timeout_s: fl
                 states[key] = FoundKey(entry.value, entry.version, entry.expires_at, 0)
             outcome = await _evaluate(transaction, states)
             for action in _actions_of(outcome):
-                # The write takes the place of its key's check, so that the commit is no larger than on a node.
-                workspace.write(replace(action, condition=workspace.reads.pop(action.key).version))
+                # The condition takes the place of its key's check, so that the commit is no larger than on a node.
+                workspace.write(replace(action, condition=workspace.reads[action.key].version))
             if await steps.commit():
                 return Result(outcome.status, outcome.value, 0)
     finally:

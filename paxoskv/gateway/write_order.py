@@ -17,7 +17,6 @@ Reads need no line. The front end starts a read only when no write to its key is
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -30,7 +29,7 @@ from paxoskv.core.results import Result
 from paxoskv.gateway.relay import LAST_ATTEMPT_S, Relay, Then, operands_of
 from paxoskv.server.auth.session import Session
 from paxoskv.server.redis.connection import RedisConnection
-from paxoskv.server.redis.host import AFTER_DOUBT
+from paxoskv.server.redis.host import AFTER_DOUBT, Host
 from paxoskv.server.redis.order import OPERATION_S_MAX
 from paxoskv.server.refusals import refusal
 
@@ -52,10 +51,10 @@ _MALFORMED: Final = refusal(errors.OutcomeUnknown, "a node sent a malformed answ
 class WriteOrder:
     """The lines of all connections. `answer` gets each write's result."""
 
-    def __init__(self, relay: Relay, answer: Then, has_transactions: Callable[[], bool]) -> None:
+    def __init__(self, relay: Relay, answer: Then, host: Host) -> None:
         self.relay = relay
         self.answer = answer
-        self.has_transactions = has_transactions
+        self.host = host
         self.lines: dict[tuple[Session, bytes], _Line] = {}
 
     def submit(self, write: Operation, session: Session) -> None:
@@ -98,8 +97,7 @@ class _Line:
             return
         # A result after the deadline has waited through a pause of the gateway. The caller may have given up by now.
         if result.status < ERROR_STATUS_MIN and (now := self._order.relay.now()) < deadline:
-            if _is_awaited(self.waiting[0]):
-                self._extended_until = now + OPERATION_S_MAX
+            self._extended_until = now + OPERATION_S_MAX
         elif result.status == errors.OutcomeUnknown.status:
             # That write may still take effect, and would then do so after these.
             while self.waiting:
@@ -109,7 +107,8 @@ class _Line:
     def _send_next(self) -> None:
         order, waiting = self._order, self.waiting
         while waiting:
-            waiting[0].deadline = max(waiting[0].deadline, self._extended_until)
+            if _is_awaited(waiting[0]) and not order.host.stopping:
+                waiting[0].deadline = max(waiting[0].deadline, self._extended_until)
             if order.relay.timeout_s(waiting[0]) >= LAST_ATTEMPT_S:
                 break
             order.answer(waiting.popleft(), _TOO_LATE)
@@ -119,7 +118,7 @@ class _Line:
             run = [waiting.popleft() for _ in amounts]
             total = Operation(INCR, run[0].key, sum(amounts), None, run[0].deadline)
             order.relay.send(total, partial(self._finish_sum, run, amounts))
-        elif (length := self._run_length(waiting)) >= _RUN_MIN and order.has_transactions():
+        elif (length := self._run_length(waiting)) >= _RUN_MIN and order.host.has_transactions:
             run = [waiting.popleft() for _ in range(length)]
             order.relay.spawn(run[0], self._send_run(run), partial(self._finish_run, run))
         else:

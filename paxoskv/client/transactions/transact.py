@@ -202,7 +202,9 @@ class Transact:
             return True
         # Fences go first, so that a lost lock is not taken for a conflict.
         actions = [Action(CHECK, fence.tenure.key) for fence in fences]
-        actions += [Action(CHECK, key, None, entry.version) for key, entry in workspace.reads.items()]
+        checked = {write.key for write in writes if write.condition is not None}  # Only a gateway has such writes.
+        reads = workspace.reads
+        actions += [Action(CHECK, key, None, entry.version) for key, entry in reads.items() if key not in checked]
         actions += writes
         if self._hold is not None:
             used = {action.key for action in actions}

@@ -190,6 +190,9 @@ class RedisConnection(asyncio.Protocol):
     def is_half_closed(self) -> bool:
         return self._half_closed or self._socket.transport is None or has_hung_up(self._socket.transport)
 
+    def unparsed_bytes(self) -> int:
+        return len(self._unparsed)
+
     def resume_soon(self) -> None:
         if not self._resume_scheduled:
             self._resume_scheduled = True
@@ -244,6 +247,8 @@ class RedisConnection(asyncio.Protocol):
         )
 
     def _parse(self, data: bytes) -> None:
+        if data:
+            self._pipeline.record_input(len(data))
         try:
             self._pipeline.queued.extend(self._parser.feed(data))
         except RespError as error:

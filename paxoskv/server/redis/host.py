@@ -16,9 +16,8 @@ from paxoskv.wire.net.partial_requests import PartialRequests
 from paxoskv.wire.net.pauses import Pauses
 
 TIME_POLL_S: Final = 0.01
-AFTER_DOUBT: Final = Result(
-    errors.Unavailable.status, b"an earlier write to this key has an unknown outcome, so this command was not sent", 0
-)
+AFTER_DOUBT_REASON: Final = "an earlier write to this key has an unknown outcome, so this command was not sent"
+AFTER_DOUBT: Final = Result(errors.Unavailable.status, AFTER_DOUBT_REASON.encode(), 0)
 """A gateway's write with an unknown outcome may wait at any node, and take effect after the commands behind it (G1)."""
 
 

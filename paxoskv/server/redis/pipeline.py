@@ -40,7 +40,7 @@ from paxoskv.server.redis.commands.table import (
 )
 from paxoskv.server.redis.commands.transactions import NOT_QUEUED, abort, enqueue
 from paxoskv.server.redis.cursors import CursorLookup
-from paxoskv.server.redis.host import AFTER_DOUBT, TIME_POLL_S
+from paxoskv.server.redis.host import AFTER_DOUBT, AFTER_DOUBT_REASON, TIME_POLL_S
 from paxoskv.server.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order, holds_key
 from paxoskv.server.redis.parser import DISCARDED
 from paxoskv.server.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
@@ -88,6 +88,9 @@ class Driver(Protocol):
     def is_half_closed(self) -> bool:
         """Whether the client has closed its sending side."""
 
+    def unparsed_bytes(self) -> int:
+        """Return the size of the input that has been received, but not yet given to the parser."""
+
     def resume_soon(self) -> None:
         """Call `start_commands` again after other connections have had a chance to run."""
 
@@ -110,6 +113,10 @@ class Pipeline:
         self._is_relayed = session.host.role == "gateway"
         self._relayed_bytes = 0
         """In a gateway: the size of the commands that have started since no call was pending."""
+        self._keys_in_doubt: set[bytes] = set()
+        """In a gateway: keys with a write of unknown outcome. Commands that were received by then are refused (G1)."""
+        self._input_in_doubt_bytes = 0
+        """How much of the unparsed input was received by then."""
         self._driver: Driver | None = driver
         self._sender = sender
         self._pauses = session.host.pauses
@@ -141,6 +148,13 @@ class Pipeline:
         """Reply with this error after the commands already queued, then end."""
         self.queued.append([])
         self._protocol_error = f"ERR {message}"
+
+    def record_input(self, size: int) -> None:
+        """Note that all earlier commands have started, and that this many more bytes are about to be parsed."""
+        if self._keys_in_doubt:
+            if self._input_in_doubt_bytes <= 0:
+                self._keys_in_doubt.clear()
+            self._input_in_doubt_bytes -= size
 
     def close(self) -> None:
         """Start nothing more. Operations in flight still complete."""
@@ -196,6 +210,7 @@ class Pipeline:
             or session.full_order
             or self._order.tagged
             or self._plans_in_flight
+            or self._keys_in_doubt
             or self._host.stopping
             or self._sessions.serial
         )
@@ -269,6 +284,11 @@ class Pipeline:
             raise CommandError(f"ERR this command is limited to {_ATOMIC_ARGUMENTS_MAX} arguments")
         if self._session.select_failed and spec.accesses_data:
             raise CommandError(NO_DATABASE)
+        # After a refused WATCH, a pipelined EXEC would run unguarded.
+        if self._keys_in_doubt and spec.name != "watch":
+            keys = self._session.transaction.keys if spec.name == "exec" else spec.keys(command[spec.words :])
+            if not self._keys_in_doubt.isdisjoint(keys):
+                raise CommandError(f"CLUSTERDOWN {AFTER_DOUBT_REASON}")
         return spec
 
     def _enqueue(self, command: list[bytes], spec: Command) -> None:
@@ -507,18 +527,21 @@ class Pipeline:
                 return
             outcome = replies.error(f"{'UNKNOWN' if self._exclusive_read_deadline is None else 'ERR'} {_ABANDONED}")
         call.reply = self._admit_reply(call, outcome, call.job is not None)
+        is_in_doubt = self._is_relayed and any([result.status == _UNKNOWN for result in call.results])
         call.results, call.built_bytes = [], None
         call.finish = _already_finished  # Breaks a reference cycle through the callback's operations.
         self._plans_in_flight -= 1
         if self._exclusive is call:
             self._exclusive = None
-        is_in_doubt = self._is_relayed and outcome.startswith(b"-UNKNOWN")
         for key in call.keys:
             if is_in_doubt:
                 self._refuse_blocked(key)
             self._order.release(key)
 
     def _refuse_blocked(self, key: bytes) -> None:
+        """Fail the commands on a key that wait behind a write in doubt, whether or not they have been parsed."""
+        self._keys_in_doubt.add(key)
+        self._input_in_doubt_bytes = 0 if self._driver is None else self._driver.unparsed_bytes()
         for call in self._order.take_blocked(key):
             call.reply = failure(AFTER_DOUBT)
 

@@ -122,6 +122,39 @@ def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
     run(script)
 
 
+@rules.catches(
+    "G1", "only started commands", "server.redis.pipeline:Pipeline._admit", "if self._keys_in_doubt and", "if False and"
+)
+@rules.catches(
+    "G1", "only parsed commands", "server.redis.pipeline:Pipeline.record_input", "_bytes <= 0", "_bytes >= 0"
+)
+def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        fillers = [f"SET filler{number} {'x' * 200_000}" for number in range(8)]
+        with blocked(stage, [gateway.host], NODES):
+            redis.send("SET k old", *fillers)
+            await asyncio.sleep(1)  # The rest waits unparsed, behind the commands that have not started.
+            redis.send("SET k new", "MSET k new j new", "MULTI", "INCR k", "EXEC")
+            assert (await redis.read()).startswith("-UNKNOWN")
+        *_, single, several, _, _, executed = await redis.read_many(len(fillers) + 5)
+        assert "not sent" in single
+        assert "not sent" in several
+        assert executed.startswith("-EXECABORT")
+        assert await redis.call("SET k later") == "OK"
+
+    run(script)
+
+
+def test_a_scripts_own_error_is_not_taken_for_an_unknown_outcome():
+    async def script(stage, kv):
+        _, redis = await connect(stage)
+        replies = await redis.pipeline("EVAL \"return redis.error_reply('UNKNOWN_USER bob')\" 2 a b", "SET a 1")
+        assert replies == ["-UNKNOWN_USER bob", "OK"]
+
+    run(script)
+
+
 @rules.catches("G1", "a run is reversed", ORDER + "_request_of", "in run]", "in run[::-1]]", "paxos", "APPEND")
 @MODES
 @pytest.mark.parametrize("command", ["APPEND", "INCRBY"])

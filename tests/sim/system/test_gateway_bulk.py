@@ -30,16 +30,29 @@ def test_a_line_that_moves_does_not_time_out():
     run(script)
 
 
-@rules.catches("bulk", "extended for nobody", LINE + "_continue", "_is_awaited(self.waiting[0])", "True")
-def test_the_line_of_a_connection_that_was_reset_ends_with_its_timeout():
+@rules.catches("bulk", "extended for nobody", LINE + "_send_next", "_is_awaited(waiting[0])", "True")
+def test_the_line_of_a_connection_that_was_closed_ends_with_its_timeout():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.05)
         redis.send(*["INCRBYFLOAT n 1"] * 100)
-        await asyncio.sleep(0.05)
+        await redis.read_many(35)
         redis.writer.close()
-        await asyncio.sleep(3.5)
+        await asyncio.sleep(1)
         assert gateway.in_flight == 0
-        assert 0 < int((await kv.get("n")).value) < 40
+        assert int((await kv.get("n")).value) < 40
+
+    run(script)
+
+
+@rules.catches("bulk", "extended at shutdown", LINE + "_send_next", "not order.host.stopping", "True")
+def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
+    async def script(stage, kv):
+        gateway, redis = await connect_from_afar(stage, 0.05)
+        redis.send(*["INCRBYFLOAT n 1"] * 200)
+        await asyncio.sleep(0.1)
+        gateway.request_stop()
+        done = [reply for reply in await redis.read_many(200) if not reply.startswith("-TRYAGAIN")]
+        assert done[-1] == str(len(done)) == (await kv.get("n")).value.decode()
 
     run(script)
 
