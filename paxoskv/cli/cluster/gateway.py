@@ -137,7 +137,7 @@ def gateway(
     \b
     Examples:
         paxoskv gateway --endpoints a:7401,b:7401,c:7401
-        paxoskv gateway --user app --tls-ca ca.crt --listen-redis unix:/run/app/kv.sock
+        paxoskv gateway --user app --tls-ca ca.crt --listen-redis unix:kv.sock
     """
     for each in shutdown_signals():
         signal.signal(each, exit_now)

@@ -18,7 +18,7 @@ SCENARIOS = {
     Mutant(
         "select_not_checked_on_fast_path", SELECT, PIPELINE + "_allows_fast_path", "or session.select_failed", ""
     ): "SELECT 1;SET k 1",
-    Mutant("unconditional_put", COMMIT, WRITE, "state.value, read.version", "state.value"): WATCHED.format("SET k 1"),
+    Mutant("unconditional_put", COMMIT, WRITE, "read.version, state", "None, state"): WATCHED.format("SET k 1"),
     Mutant("unconditional_delete", COMMIT, WRITE, ", condition=read.version", ""): WATCHED.format("DEL k"),
     Mutant(
         "refusal_forgotten",

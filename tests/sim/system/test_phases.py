@@ -49,6 +49,7 @@ def test_an_acquisition_takes_exactly_the_transitions_of_its_table(monkeypatch):
             await lock.acquire()
             await lose()
             assert (await lock.release(), type(lock.loss)) == (False, paxoskv.LockLost)
+        (await kv.lock("other")._take_key(hands_over=True)).hand_over()
 
     taken = record_transitions(monkeypatch, acquisition.Acquisition)
     scripted.run(script, nodes=1)
