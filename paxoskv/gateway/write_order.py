@@ -72,7 +72,7 @@ class WriteOrder:
 class _Line:
     """Exists while a connection has a request in flight on a key, or is about to send the next."""
 
-    __slots__ = ("_extended_until", "_may_sum", "_name", "_order", "_run_max", "waiting")
+    __slots__ = ("_extended_until", "_is_in_doubt", "_may_sum", "_name", "_order", "_run_max", "waiting")
 
     def __init__(self, order: WriteOrder, name: tuple[Session, bytes]) -> None:
         self.waiting: deque[Operation] | None = None
@@ -83,6 +83,7 @@ class _Line:
         """The limit for the next run."""
         self._extended_until = 0.0
         """The earliest deadline of the next request. A line that moves is slow, but must not time out."""
+        self._is_in_doubt = False
         self._may_sum = True
         """False once a sum has overflowed. A run then finds the increment that does."""
 
@@ -92,20 +93,20 @@ class _Line:
 
     def _continue(self, result: Result, deadline: float) -> None:
         """Go on after the request in flight, which had this deadline, has ended with this result."""
-        if not self.waiting:
+        # After an unknown outcome, the line lasts until the front end has that result. Writes may join it until then.
+        self._is_in_doubt = result.status == errors.OutcomeUnknown.status
+        if not (self.waiting or self._is_in_doubt):
             del self._order.lines[self._name]
             return
         # A result after the deadline has waited through a pause of the gateway. The caller may have given up by now.
         if result.status < ERROR_STATUS_MIN and (now := self._order.relay.now()) < deadline:
             self._extended_until = now + OPERATION_S_MAX
-        elif result.status == errors.OutcomeUnknown.status:
-            # That write may still take effect, and would then do so after these.
-            while self.waiting:
-                self._order.answer(self.waiting.popleft(), AFTER_DOUBT)
         asyncio.get_running_loop().call_soon(self._send_next)
 
     def _send_next(self) -> None:
         order, waiting = self._order, self.waiting
+        while waiting and self._is_in_doubt:
+            order.answer(waiting.popleft(), AFTER_DOUBT)  # The write in doubt could take effect after this one.
         while waiting:
             if _is_awaited(waiting[0]) and not order.host.stopping:
                 waiting[0].deadline = max(waiting[0].deadline, self._extended_until)

@@ -68,6 +68,8 @@ _TAG_START: Final = ord("{")
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
 _HTTP: Final = frozenset((b"post", b"host:"))
+_ALL_KEYS: Final = b""
+"""Stands for the keys of an exclusive call, which are too many to list. No real key is empty."""
 _UNKNOWN: Final = errors.OutcomeUnknown.status
 _ERROR: Final = ord("-")
 _NO_RESULT: Final = Result(0, None, 0)
@@ -284,12 +286,19 @@ class Pipeline:
             raise CommandError(f"ERR this command is limited to {_ATOMIC_ARGUMENTS_MAX} arguments")
         if self._session.select_failed and spec.accesses_data:
             raise CommandError(NO_DATABASE)
-        # After a refused WATCH, a pipelined EXEC would run unguarded.
-        if self._keys_in_doubt and spec.name != "watch":
-            keys = self._session.transaction.keys if spec.name == "exec" else spec.keys(command[spec.words :])
-            if not self._keys_in_doubt.isdisjoint(keys):
-                raise CommandError(f"CLUSTERDOWN {AFTER_DOUBT_REASON}")
+        if self._keys_in_doubt and self._follows_doubt(command, spec):
+            raise CommandError(f"CLUSTERDOWN {AFTER_DOUBT_REASON}")
         return spec
+
+    def _follows_doubt(self, command: list[bytes], spec: Command) -> bool:
+        """Whether a write of unknown outcome could still take effect on one of this command's keys, and after it."""
+        # After a refused WATCH, a pipelined EXEC would run unguarded. A long command is checked with its first slice.
+        if spec.name == "watch" or self._validated_arguments:
+            return False
+        if (spec.covers_all and "write" in spec.flags) or (_ALL_KEYS in self._keys_in_doubt and spec.accesses_data):
+            return True
+        keys = self._session.transaction.keys if spec.name == "exec" else spec.keys(command[spec.words :])
+        return not self._keys_in_doubt.isdisjoint(keys)
 
     def _enqueue(self, command: list[bytes], spec: Command) -> None:
         keys = spec.keys(command[spec.words :])
@@ -533,6 +542,8 @@ class Pipeline:
         self._plans_in_flight -= 1
         if self._exclusive is call:
             self._exclusive = None
+            if is_in_doubt:
+                self._refuse_blocked(_ALL_KEYS)
         for key in call.keys:
             if is_in_doubt:
                 self._refuse_blocked(key)

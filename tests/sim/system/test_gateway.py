@@ -106,8 +106,8 @@ def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
     "G1",
     "started after a doubt on several keys",
     "server.redis.pipeline:Pipeline._finish_step",
-    "if is_in_doubt:",
-    "if False:",
+    "is_in_doubt = self._is_relayed and",
+    "is_in_doubt = False and",
 )
 def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
     async def script(stage, kv):
@@ -142,6 +142,42 @@ def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run():
         assert "not sent" in several
         assert executed.startswith("-EXECABORT")
         assert await redis.call("SET k later") == "OK"
+
+    run(script)
+
+
+@rules.catches(
+    "G1", "all keys", "server.redis.pipeline:Pipeline._finish_step", "self._refuse_blocked(_ALL_KEYS)", "pass", 0
+)
+@rules.catches("G1", "a flush runs", "server.redis.pipeline:Pipeline._follows_doubt", "spec.covers_all", "False", 1)
+@pytest.mark.parametrize("case", [0, 1])
+def test_a_command_over_all_or_very_many_keys_counts_as_one_on_each_key(case):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with blocked(stage, [gateway.host], NODES):
+            redis.send(*[("DEL k" + " z" * 9000, "SET k new"), ("SET k old", "FLUSHALL")][case])
+            assert (await redis.read()).startswith("-UNKNOWN")
+        assert "not sent" in await redis.read()
+
+    run(script)
+
+
+def test_a_write_that_starts_just_before_an_unknown_outcome_is_delivered_fails_too():
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        await redis.call("PING")
+        order, [connection] = gateway.gateway.host._writes, gateway.gateway.connections.redis.connections
+        answer = order.answer
+
+        def answer_after_input(write, result):
+            order.answer = answer
+            asyncio.get_running_loop().call_soon(connection.data_received, b"SET k new\r\n")
+            answer(write, result)
+
+        order.answer = answer_after_input
+        with blocked(stage, [gateway.host], NODES):
+            assert (await redis.call("SET k old")).startswith("-UNKNOWN")
+        assert "not sent" in await redis.read()
 
     run(script)
 
