@@ -69,7 +69,7 @@ _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
 _HTTP: Final = frozenset((b"post", b"host:"))
 _ALL_KEYS: Final = b""
-"""Stands for the keys of an exclusive call, which are too many to list. No real key is empty."""
+"""Stands for the keys of an exclusive call, which are too many to list. No key that a client names is empty."""
 _UNKNOWN: Final = errors.OutcomeUnknown.status
 _ERROR: Final = ord("-")
 _NO_RESULT: Final = Result(0, None, 0)
@@ -250,7 +250,7 @@ class Pipeline:
             if self._session.in_transaction and spec.name not in NOT_QUEUED:
                 self._enqueue(command, spec)
                 return True
-            if len(command) > _SLICE_ARGUMENTS and spec.last_key < 0 and spec.name not in _UNSLICED:
+            if _is_long(command, spec):
                 return self._try_long_command(command, spec)
             return self._try_handler(command, spec, now)
         except CommandError as error:
@@ -292,11 +292,12 @@ class Pipeline:
 
     def _follows_doubt(self, command: list[bytes], spec: Command) -> bool:
         """Whether a write of unknown outcome could still take effect on one of this command's keys, and after it."""
-        # After a refused WATCH, a pipelined EXEC would run unguarded. A long command is checked with its first slice.
-        if spec.name == "watch" or self._validated_arguments:
-            return False
+        if spec.name == "watch":
+            return False  # After a refused WATCH, a pipelined EXEC would run unguarded.
         if (spec.covers_all and "write" in spec.flags) or (_ALL_KEYS in self._keys_in_doubt and spec.accesses_data):
             return True
+        if _is_long(command, spec) and not self._session.in_transaction:
+            return False  # Its keys are checked slice by slice.
         keys = self._session.transaction.keys if spec.name == "exec" else spec.keys(command[spec.words :])
         return not self._keys_in_doubt.isdisjoint(keys)
 
@@ -396,6 +397,8 @@ class Pipeline:
         start, self._validated_arguments = self._validated_arguments or spec.words, 0
         end = start + _SLICE_ARGUMENTS
         keys = command[start : end : spec.key_step]
+        if self._keys_in_doubt and not self._keys_in_doubt.isdisjoint(keys):
+            raise CommandError(f"CLUSTERDOWN {AFTER_DOUBT_REASON}")
         self._validator.check_keys(keys)
         rights.check_writes(self._session, spec, keys)
         if spec.key_step > 1:
@@ -626,3 +629,8 @@ def _may_have_effect(call: CommandCall) -> bool:
 
 def _already_finished(_results: list[Result], _protocol: int) -> bytes:
     raise AssertionError("a command finished twice")
+
+
+def _is_long(command: list[bytes], spec: Command) -> bool:
+    """Whether the command has so many keys that it is validated in slices."""
+    return len(command) > _SLICE_ARGUMENTS and spec.last_key < 0 and spec.name not in _UNSLICED

@@ -150,12 +150,23 @@ def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run():
     "G1", "all keys", "server.redis.pipeline:Pipeline._finish_step", "self._refuse_blocked(_ALL_KEYS)", "pass", 0
 )
 @rules.catches("G1", "a flush runs", "server.redis.pipeline:Pipeline._follows_doubt", "spec.covers_all", "False", 1)
-@pytest.mark.parametrize("case", [0, 1])
-def test_a_command_over_all_or_very_many_keys_counts_as_one_on_each_key(case):
+@rules.catches(
+    "G1",
+    "a long command runs",
+    "server.redis.pipeline:Pipeline._try_long_command",
+    "self._keys_in_doubt and",
+    "0 and",
+    2,
+)
+@pytest.mark.parametrize("case", [0, 1, 2])
+def test_a_write_to_all_or_very_many_keys_counts_as_one_to_each_key(case):
+    many = " z" * 9000
+    pipelines = [(f"DEL k{many}", "SET k new"), ("SET k old", "FLUSHALL"), ("SET k old", f"DEL{many} k")]
+
     async def script(stage, kv):
         gateway, redis = await connect(stage)
         with blocked(stage, [gateway.host], NODES):
-            redis.send(*[("DEL k" + " z" * 9000, "SET k new"), ("SET k old", "FLUSHALL")][case])
+            redis.send(*pipelines[case])
             assert (await redis.read()).startswith("-UNKNOWN")
         assert "not sent" in await redis.read()
 
