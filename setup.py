@@ -64,8 +64,9 @@ INTERPRETED = [
     "core/numbers.py",
     # mypyc does not support tuple assignment in class bodies.
     "core/errors.py",
-    # Interpreted modules subclass these errors.
+    # Interpreted modules subclass these errors, and this protocol.
     "core/lost_votes.py",
+    "server/redis/host.py",
     # These run rarely, or spend their time in Lua or in the interpreted transaction layer.
     "core/describe.py",
     "paxos/describe.py",
@@ -108,7 +109,6 @@ UNOPTIMISED = [
     "server/redis/commands/keyspace.py",
     "server/redis/commands/versions.py",
     "server/redis/cursors.py",
-    "server/redis/host.py",
     "server/redis/script_cache.py",
     "server/redis/session.py",
     "server/redis/topology.py",

@@ -38,6 +38,7 @@ NON_ADMIN_CALLS = {
     *ANONYMOUS_CALLS,
     "lock-queue",
     "map",
+    "user.own-rights",
     "user.passwd",
     "member.list",
     "backup.source",

@@ -142,7 +142,7 @@ def test_an_interrupted_exec_leaves_no_lock_or_task(mode, interruption):
         locked_reads = counters["locked_reads"]
         assert await observer("MGET a b") == [[None if interruption == "stuck worker" else "1"] * 2]
         assert counters["locked_reads"] == locked_reads
-        jobs = node.clients._redis.executor
+        jobs = node.clients.redis.executor
         assert not any([jobs._tasks, jobs._multi_key_queues, jobs._queued_bytes, node.driver.transactions.in_flight])
 
     run_with_clients(script, mode)

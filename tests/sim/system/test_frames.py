@@ -69,7 +69,7 @@ def test_a_lone_writer_acknowledges_its_results_without_an_extra_packet(monkeypa
     run(script)
 
 
-@catches("R8", "resent_id_settled", REQUEST + "_finish", "self._copies.may_acknowledge", "True", "paxos")
+@catches("R8", "resent_id_settled", REQUEST + "_may_settle", "self._copies.may_acknowledge", "True", "paxos")
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_write_whose_hedge_is_still_in_flight_is_not_settled(mode):
     async def script(stage, kv):

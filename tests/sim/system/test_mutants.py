@@ -218,7 +218,7 @@ TRANSACTION_CASES = [
         (
             "transact does not validate its reads",
             "client.transactions.transact:Transact._finish",
-            ("in workspace.reads.items()", "in ()"),
+            ("in reads.items()", "in ()"),
             ("illegal",),
             lambda scenario: scenario.nodes == 1,
             "paxos",

@@ -33,7 +33,7 @@ async def restore(stage, kv, path):
 
 @catches("R1", "lane_keeps_counter", LANE + "__init__", "self._ids.renew()", "pass", "paxos", "key")
 @catches("R1", "borrower_keeps_counter", LANE + "__init__", "self._ids.renew()", "pass", "paxos", "lent")
-@catches("R1", "request_keeps_counter", REQUEST + "_send", "router.write_ids.renew()", "pass", "paxos", "transaction")
+@catches("R1", "request_keeps_counter", REQUEST + "_next_copy", "write_ids.renew()", "pass", "paxos", "transaction")
 @pytest.mark.parametrize("path", ["key", "lent", "transaction"])
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_each_copys_writes_count_before_and_after_it_notices_its_dead_connections(mode, path):
