@@ -7,6 +7,7 @@ GROUPED_RESENDS: Final = "grouped-resends"
 REPLICA_CHECKSUMS: Final = "replica-checksums"
 RETRYABLE_WRITES: Final = "retryable-writes"
 SCRIPT_RIGHTS: Final = "script-rights"
+SHORT_ACCEPTS: Final = "short-accepts"
 STAGED_MOVES: Final = "staged-moves"
 TAKE_OVER: Final = "take-over"
 TRANSACTION_GROUPS: Final = "transaction-groups"
@@ -21,6 +22,7 @@ ALL: Final = (
     *BASELINE,
     GROUPED_RESENDS,
     REPLICA_CHECKSUMS,
+    SHORT_ACCEPTS,
     STAGED_MOVES,
     TAKE_OVER,
     TRANSACTION_GROUPS,

@@ -25,6 +25,7 @@ from paxoskv.paxos.messages import (
     Fetches,
     GcReply,
     GcRequest,
+    LacksBase,
     Message,
     Promised,
     Proposals,
@@ -32,14 +33,17 @@ from paxoskv.paxos.messages import (
     Refusal,
     Refused,
     Registers,
+    Shortened,
     TakeOver,
     Versions,
 )
 from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.register import results_last_used_at
+from paxoskv.paxos.short_accepts import DamagedBase, ShortAccepts
 
 _SPLITS_PROMISES: Final = RareBranch("promises split", "paxos")
 _SPLITS_REGISTERS: Final = RareBranch("registers split", "paxos")
+_LACKS_BASE: Final = RareBranch("replica lacks a base", "paxos")
 
 
 class AcceptorService:
@@ -54,6 +58,7 @@ class AcceptorService:
         bootstrap: Bootstrap,
         result_cache: ResultCache,
         lookups: RecentLookups,
+        short_accepts: ShortAccepts,
         counters: dict[str, int],
     ) -> None:
         self._context = context
@@ -64,6 +69,7 @@ class AcceptorService:
         self._bootstrap = bootstrap
         self._result_cache = result_cache
         self._lookups = lookups
+        self._short_accepts = short_accepts
         self.counters = counters
 
     def on_proposals(self, sender: int, message: Proposals) -> None:
@@ -80,11 +86,29 @@ class AcceptorService:
         if self._pending_loads.has(sender, message, message.accept_keys + message.prepare_keys):
             self._apply(sender, message)
 
+    def on_shortened(self, sender: int, message: Shortened) -> None:
+        """Rebuild a batch's registers and vote on it, or else ask for the whole batch (U1)."""
+        request = message.request
+        if not self._pending_loads.has(sender, message, request.accept_keys + request.prepare_keys):
+            return
+        try:
+            whole = self._short_accepts.expand(message)
+        except DamagedBase:
+            # Either node may have the damaged copy. The whole register settles it, as it does for any other write.
+            self._acceptor.conflicts += 1
+            whole = None
+        if whole is None:
+            _LACKS_BASE.hit()
+            self._context.send(sender, LacksBase(request.number))
+        else:
+            self.on_proposals(sender, whole)
+
     def _apply(self, sender: int, message: Proposals) -> None:
         acceptor = self._acceptor
         answers: list[Message] = []
         sequence = 0  # The journal row that the answers wait for.
         refusals: list[Refusal] = []
+        shortened: Shortened | None = None
         if type(message) is TakeOver:
             self._result_cache.prepared(message.accept_keys)
         elif message.prepare_keys:
@@ -105,6 +129,7 @@ class AcceptorService:
             if is_take_over and screened and any([refusal.by_floor for refusal in screened]):
                 # If another peer grants the take-over, no Prepare follows from which the sender could learn the floors.
                 answers.append(Promised(message.number, 0, (), (), (), acceptor.floor, acceptor.time_floor))
+            shortened = self._short_accepts.shorten(message)  # Before the votes replace their bases.
             refused, accept_sequence = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
             )
@@ -115,7 +140,9 @@ class AcceptorService:
                 sequence = accept_sequence
             refusals += refused
         if sequence == acceptor.store.sequence:
-            self._durability.journal(message)
+            self._durability.journal(message, shortened)
+            if shortened is not None:
+                self._short_accepts.replay_bytes += sum(map(len, message.accept_registers))
         is_sent = self._durability.reply_when_durable(sequence, sender, answers)
         if not is_sent and refusals:
             self._durability.reply_now(sender, [Refused(message.number, tuple(refusals))])

@@ -16,6 +16,14 @@ Description = dict[str, Any]
 
 def message(sent: Message) -> list[Description]:
     """Describe a message, with one entry per key where possible. `batch` pairs replies with requests."""
+    if isinstance(sent, messages.Shortened):
+        entries = message(sent.request)
+        for entry, base in zip(entries[len(entries) - len(sent.bases) :], sent.bases, strict=True):
+            if base:
+                entry["value"] = f"(as in {show_version(base)}){entry['value']}"
+        return entries
+    if isinstance(sent, messages.LacksBase):
+        return [{"kind": "LacksBase", "batch": sent.number}]
     if isinstance(sent, messages.Proposals):
         prepares = (
             () if isinstance(sent, messages.TakeOver) else zip(sent.prepare_keys, sent.prepare_ballots, strict=True)
@@ -153,6 +161,8 @@ def held(engine: PaxosEngine, key: bytes) -> Description:
 
 def keys(sent: Message) -> Iterator[bytes]:
     """The keys that a message names."""
+    if isinstance(sent, messages.Shortened):
+        sent = sent.request
     if isinstance(sent, messages.Proposals):
         yield from sent.prepare_keys
         yield from sent.accept_keys

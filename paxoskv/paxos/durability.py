@@ -16,6 +16,7 @@ from paxoskv.paxos.messages import (
     JournalEntry,
     Message,
     Refused,
+    Shortened,
 )
 from paxoskv.paxos.vote_store import VoteStore
 
@@ -52,9 +53,14 @@ class Durability(Component):
         """When the oldest uncommitted row was written; infinity if there is none."""
         return self._backlog[0][2] if self._backlog else inf
 
-    def journal(self, message: JournalEntry) -> None:
-        """Add a message that changed the acceptor to this iteration's row."""
+    def journal(self, message: JournalEntry, short_form: Shortened | None = None) -> None:
+        """Add a message that changed the acceptor to this iteration's row, in its short form if it has one.
+
+        The backlog counts the whole message, because the records keep whole registers until the commit.
+        """
         self.journal_later(message)
+        if short_form is not None:
+            self.entries[-1] = short_form
         self.is_row_due = True
 
     def journal_later(self, message: JournalEntry) -> None:

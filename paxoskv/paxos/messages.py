@@ -3,6 +3,7 @@
     request      reply                        purpose
     Proposals    Promised, Accepted, Refused  phases 1 and 2
     TakeOver     Accepted, Refused            both phases in one round
+    Shortened    the same, or LacksBase       either of them, without the values that have not changed
     Reads        Versions                     quorum read, or ping
     Fetches      Registers                    fetch values for a read
     Forwards     ForwardReplies               forward writes to a key's owner
@@ -76,6 +77,23 @@ class TakeOver(Proposals, tag=37):
     floor: VersionOrZero = 0
     """The horizon of the registers without a base."""
     time_floor: Timestamp = 0
+
+
+class Shortened(Fields, tag=41):
+    """A request in which some registers lack the value of an earlier vote (U1 to U3). It is also a journal entry."""
+
+    request: Proposals | TakeOver
+    bases: tuple[VersionOrZero, ...]
+    """For each Accept, the version whose value belongs at the start of its own, or 0 if its register is whole."""
+    checksums: tuple[Annotated[int, Meta(ge=0, le=2**32 - 1)], ...]
+    """For each Accept with a base, the CRC-32 of its whole register."""
+    epoch: Number
+
+
+class LacksBase(Fields, tag=42):
+    """The replica has ignored a `Shortened` request, because it cannot rebuild one of the registers."""
+
+    number: Number
 
 
 class Reserved(Fields, tag=38):
@@ -410,11 +428,11 @@ def compatible_form(message: SyncPage | Metadata) -> object:
 
 
 EPOCH_CHECKED: frozenset[type] = frozenset(
-    (Proposals, TakeOver, Reads, Fetches, Pages, ChecksumPages, GcRequest, SyncRequest, Missed, FindOwners)
+    (Proposals, TakeOver, Shortened, Reads, Fetches, Pages, ChecksumPages, GcRequest, SyncRequest, Missed, FindOwners)
 )
 """The requests that are valid only in their own epoch."""
 
-JournalEntry = Proposals | GcRequest | SyncPage | MapState | Purged | Reserved
+JournalEntry = Proposals | Shortened | GcRequest | SyncPage | MapState | Purged | Reserved
 
 # Tags 17 and 18 belonged to removed messages and must not be reused.
 Message = (
@@ -448,4 +466,6 @@ Message = (
     | Reserved
     | ChecksumPages
     | ChecksumPage
+    | Shortened
+    | LacksBase
 )

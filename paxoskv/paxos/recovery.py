@@ -17,10 +17,12 @@ from paxoskv.paxos.messages import (
     Proposals,
     Purged,
     Reserved,
+    Shortened,
     SyncPage,
     compatible_form,
 )
 from paxoskv.paxos.move.store import MapStore
+from paxoskv.paxos.short_accepts import ShortAccepts
 
 # Number of records to prefetch during replay.
 _RECOVERED_AT_ONCE: Final = 512
@@ -37,13 +39,16 @@ _AHEAD_OF_ENGINE: Final = RareBranch("checkpoint begins before a commit is repor
 class Recovery:
     """Replays the journal, and selects what a checkpoint may write so that a later replay is correct."""
 
-    def __init__(self, context: Context, acceptor: Acceptor, maps: MapStore, stored: int | None) -> None:
+    def __init__(
+        self, context: Context, acceptor: Acceptor, maps: MapStore, short_accepts: ShortAccepts, stored: int | None
+    ) -> None:
         self._context = context
         self._acceptor = acceptor
         self._records = acceptor.records
         self._floor_wanted = stored != 0
         """The floor has not been loaded yet."""
         self._maps = maps
+        self._short_accepts = short_accepts
         self._saved = self._due = bytes(_FLOOR_BYTES)
         """The value of `FLOOR_KEY` in storage, and the one that the current checkpoint will save."""
         self._row = 0
@@ -99,7 +104,7 @@ class Recovery:
         if isinstance(message, Reserved):
             acceptor.raise_promise_floor(message.ballot)
             return
-        assert isinstance(message, Proposals | GcRequest | SyncPage | MapState | Purged)
+        assert isinstance(message, Proposals | Shortened | GcRequest | SyncPage | MapState | Purged)
         if isinstance(message, GcRequest | SyncPage):
             acceptor.raise_time_floor(message.time_floor)
         if self._is_checkpointed(message):
@@ -118,13 +123,15 @@ class Recovery:
             acceptor.raise_floor(message.floor)
             acceptor.raise_promise_floor(message.promise_floor)
         else:
+            if isinstance(message, Shortened):
+                message = self._short_accepts.expand_entry(message)
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
         # A replayed entry is already durable.
         acceptor.store.end_iteration()
         acceptor.store.committed(acceptor.store.sequence - 1)
 
-    def _is_checkpointed(self, entry: Proposals | GcRequest | SyncPage | MapState | Purged) -> bool:
+    def _is_checkpointed(self, entry: Proposals | Shortened | GcRequest | SyncPage | MapState | Purged) -> bool:
         """Whether the entry precedes the stored map state, as after a crash just before the journal is trimmed.
 
         Replaying such a purge would erase later votes, which the stored floor could then refuse.
@@ -136,6 +143,7 @@ class Recovery:
 
     def begin_checkpoint(self, sequence: int) -> None:
         """Fix the floor and metadata that this checkpoint will save."""
+        self._short_accepts.replay_bytes = 0
         if sequence > self._acceptor.store.durable:
             _AHEAD_OF_ENGINE.hit()
         # Use the floor as of the oldest retained row. With a later one, replay would refuse acknowledged votes (B12).
@@ -164,6 +172,8 @@ class Recovery:
 
 def _keys_of(entry: Message) -> Sequence[bytes]:
     """Return the keys whose records are needed to replay the entry."""
+    if isinstance(entry, Shortened):
+        entry = entry.request
     if isinstance(entry, Proposals):
         return entry.prepare_keys + entry.accept_keys
     return entry.keys if isinstance(entry, GcRequest | SyncPage | Purged) else ()

@@ -33,6 +33,19 @@ def _take_over(message: messages.TakeOver) -> messages.Proposals:
     return _proposals(message)
 
 
+def _shortened(message: messages.Shortened) -> messages.Shortened:
+    request = message.request
+    if not len(request.accept_keys) == len(message.bases) == len(message.checksums):
+        raise ValueError(_UNEQUAL)
+    if request.epoch != message.epoch:
+        raise ValueError("a request of another epoch")
+    if isinstance(request, messages.TakeOver):
+        _take_over(request)
+    else:
+        _proposals(request)
+    return message
+
+
 def _promised(message: messages.Promised) -> messages.Promised:
     if len(message.accepted) != len(message.registers):
         raise ValueError(_UNEQUAL)
@@ -105,6 +118,7 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
     arriving={
         messages.Proposals: _proposals,
         messages.TakeOver: _take_over,
+        messages.Shortened: _shortened,
         messages.Promised: _promised,
         messages.Registers: _registers,
         messages.Forwards: _forwards,
@@ -136,6 +150,8 @@ def check_result_tables(message: object) -> None:
 def _registers_of(message: object) -> Iterable[bytes | None]:
     if isinstance(message, messages.Proposals):
         return message.accept_registers
+    if isinstance(message, messages.Shortened):
+        return message.request.accept_registers
     if isinstance(message, (messages.Promised, messages.SyncPage)):
         return message.registers
     if isinstance(message, messages.Registers):

@@ -11,7 +11,7 @@ from typing import Final
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
-from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, Reserved, SyncPage
+from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, Reserved, Shortened, SyncPage
 from paxoskv.paxos.storage_reads import StorageReads
 
 # Memory overhead of one uncommitted change: the record and its previous state.
@@ -71,7 +71,7 @@ class PendingLoads(Component):
 
     def _park(self, sender: int, message: Message, keys: Sequence[bytes], missing: Sequence[bytes]) -> Parked | None:
         capacity = self._capacity
-        if isinstance(message, Proposals | SyncPage):
+        if isinstance(message, Proposals | Shortened | SyncPage):
             size = changes_bytes(message)
         else:
             size = _CHANGE_BYTES * len(missing)
@@ -140,6 +140,8 @@ def changes_bytes(message: JournalEntry) -> int:
         if not size:  # A local message is not encoded yet.
             size = sum(map(len, message.accept_registers + message.accept_keys + message.prepare_keys))
         return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
+    if isinstance(message, Shortened):
+        return changes_bytes(message.request)
     if isinstance(message, MapState):
         return len(message.map)
     if isinstance(message, Reserved):

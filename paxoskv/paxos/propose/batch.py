@@ -184,6 +184,7 @@ class ProposalBatch:
         "sent_at",
         "unconfirmed",
         "wake",
+        "whole",
     )
 
     def __init__(self, outbox: Outbox, message: Proposals, asked: Asked, now: float, wake: float) -> None:
@@ -206,6 +207,8 @@ class ProposalBatch:
         self.is_take_over = outbox.kind == TAKE_OVER
         self.unconfirmed = message if type(message) is TakeOver else None
         """The take-over, until a peer has answered it."""
+        self.whole: Proposals | None = None
+        """The message, if the peers got its short form."""
         self.wake = wake
         self.attempt = 0
         self.acks = Tally(outbox.group)
@@ -272,7 +275,7 @@ class ProposalBatch:
 
     def forget_steps(self) -> None:
         """Release the registers, once every Accept is chosen or abandoned."""
-        self.accepts, self._accepts_by_key, self.fast_accepts = [], {}, None
+        self.accepts, self._accepts_by_key, self.fast_accepts, self.whole = [], {}, None, None
 
     def accept(self, key: bytes) -> PendingAccept | None:
         """Find the key's Accept. Refusals come in bulk, so an index avoids quadratic cost."""

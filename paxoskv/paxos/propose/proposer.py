@@ -45,6 +45,7 @@ from paxoskv.paxos.propose.key_state import KeyState, PendingAccept, Phase
 from paxoskv.paxos.propose.rounds import Rounds
 from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.short_accepts import ShortAccepts
 
 # Per key.
 _PENDING_ACCEPTS_MAX = 8
@@ -96,6 +97,7 @@ class Proposer(Component):
         vote: Callable[[Proposals], None],
         read: Callable[[Operation], None],
         handoff: HintedHandoff,
+        short_accepts: ShortAccepts,
     ) -> None:
         """`vote` passes a batch to the local acceptor. `read` hands a get back to the reader."""
         self._context = context
@@ -125,6 +127,7 @@ class Proposer(Component):
             host=self,
             vote=vote,
             handoff=handoff,
+            short_accepts=short_accepts,
         )
         self.fast_path = FastPath(context, host=self, rounds=self.rounds, forwarder=self.forwarder)
 

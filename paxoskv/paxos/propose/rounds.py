@@ -16,11 +16,12 @@ from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
-from paxoskv.paxos.messages import Accepted, Missed, Promised, Proposals, Refusal, Refused
+from paxoskv.paxos.messages import Accepted, LacksBase, Missed, Promised, Proposals, Refusal, Refused
 from paxoskv.paxos.propose.batch import LARGE_BYTES, PARALLEL, UNLOADED, Outbox, ProposalBatch
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.short_accepts import ShortAccepts
 
 # Maximum time to keep a Prepare batch for latency estimates.
 _PROMISES_S_MAX = 10.0
@@ -69,6 +70,7 @@ class Rounds:
         host: RoundsHost,
         vote: Callable[[Proposals], None],
         handoff: HintedHandoff,
+        short_accepts: ShortAccepts,
     ) -> None:
         self._context = context
         self._detector = detector
@@ -79,6 +81,9 @@ class Rounds:
         self._host = host
         self._vote = vote
         self._handoff = handoff
+        self._short_accepts = short_accepts
+        self._lacked: set[bytes] = set()
+        """Keys whose next Accept is sent whole. A replica that lags by one step would otherwise lack every base."""
         self.outboxes: list[Outbox] = []
         """Proposals that wait for `flush`, oldest first."""
         self._filling: dict[tuple[ReplicaSet, int], Outbox] = {}
@@ -142,9 +147,12 @@ class Rounds:
             self._host.counters["proposed_steps"] += len(message.accept_keys)
             if outbox.evaluated:
                 self._result_cache.broadcast(outbox.group, outbox.evaluated)
+            shortened = self._short_accepts.shorten(message, self._lacked)
+            if shortened is not None:
+                batch.whole = message
             for node in outbox.group.nodes:
                 if node != context.node:
-                    context.send(node, message)
+                    context.send(node, message if shortened is None else shortened)
             if batch.unconfirmed is None:
                 if self.voting and context.node in outbox.group.nodes:
                     self._vote(message)
@@ -219,6 +227,18 @@ class Rounds:
                 self._refused(batch, refusal)
             if not batch.acks.has_quorum():
                 batch.record_refusals(sender, message.exceptions)  # The full reply repeats them, perhaps too late.
+
+    def on_lacks_base(self, sender: int, message: LacksBase) -> None:
+        """Send the whole batch. To the replica it is the original message, only later."""
+        batch = self.batches.get(message.number)
+        if batch is None or batch.whole is None:
+            return  # Hinted handoff repairs the replica, because it has not acknowledged the batch.
+        if len(self._lacked) > self._context.capacity.repairs:
+            self._lacked.clear()
+        self._lacked.update(batch.keys)
+        if sender not in (batch.resent_at or ()):  # A retransmission is whole too.
+            batch.resent(sender, self._context.now)
+            self._context.send(sender, batch.whole)
 
     def _refused(self, batch: ProposalBatch, refusal: Refusal, durable_at: int | None = None) -> None:
         """Handle one refusal. `durable_at` is the sender, if its promises for this batch are already on disk."""

@@ -134,6 +134,8 @@ class Configuration:
     """Extra delay on one node's links. Above 0, the run is healthy and has no anti-entropy (`replication`)."""
     take_over: float = 0.0
     """Paxos: probability that a node has one-round take-overs enabled when it starts."""
+    short_accepts: bool = False
+    """Paxos: whether those nodes omit every unchanged value from their Accepts, and not just the large ones."""
     bursts: float = 0.0
     """Fraction of requests that wait for the next burst, in which they reach one node at the same moment."""
     owner_s: float = Timing().owner_s
@@ -175,6 +177,7 @@ class Configuration:
             tombstones=self.tombstones,
             timer_wheel_bytes=self.cache_bytes // 8,
             repairs=self.repairs,
+            short_accept_bytes=1 if self.short_accepts else drawn.short_accept_bytes,
             anti_entropy=not self.distant_s,
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,

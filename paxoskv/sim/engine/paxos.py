@@ -1,5 +1,6 @@
 """The leaderless engine in the simulator."""
 
+import copy
 import random
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -22,6 +23,7 @@ from paxoskv.sim.engine.disk import Disk
 from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
 from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncedPromises, SyncInvariant
 from paxoskv.sim.engine.refinement.check import Refinement
+from paxoskv.sim.engine.whole_forms import WholeForms
 from paxoskv.wire import paxos
 
 # With fewer, the other replicas are no quorum.
@@ -91,6 +93,9 @@ class _Watch:
 
     def __init__(self, refinement: Refinement) -> None:
         self._refinement = refinement
+        self._whole = WholeForms()
+        self._has_short_accepts = False
+        """Whether the run's values are large enough for the short form."""
         self._disks: dict[int, Disk] = {}
         self._registers: dict[tuple[bytes, int], bytes] = {}
         self._tombstones: dict[bytes, set[int]] = defaultdict(set)
@@ -112,6 +117,7 @@ class _Watch:
         self, node: int, disk: Disk, first_map: ClusterMap, rng: random.Random, configuration: Configuration
     ) -> PaxosEngine:
         """Build an engine, and remember its disk."""
+        self._has_short_accepts = configuration.short_accepts
         if node not in self._recoveries:
             self._disks[node] = disk
             self._recoveries[node] = RecoveryCheck(disk, first_map)
@@ -129,7 +135,12 @@ class _Watch:
 
     def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
-        self._refinement.check_iteration(node, effects, engine.acceptor.store.sequence, engine.durability.entries)
+        later = engine.durability.entries
+        if self._has_short_accepts:
+            effects = copy.copy(effects)
+            effects.journal, later = self._whole.of_entries(effects.journal), self._whole.of_entries(later)
+            effects.sends = {peer: self._whole.of_messages(sent) for peer, sent in effects.sends.items()}
+        self._refinement.check_iteration(node, effects, engine.acceptor.store.sequence, later)
         self.rewind_damaged(node, engine)
         self._joins.check(engine, effects.journal)
         self._recoveries[node].check(engine)
@@ -140,7 +151,7 @@ class _Watch:
             self._see(messages)
 
     def journaled(self, node: int, sequence: int, journal: Sequence[Any]) -> None:
-        self._queued[node].append((sequence, journal))
+        self._queued[node].append((sequence, self._whole.of_entries(journal) if self._has_short_accepts else journal))
 
     def committed(self, node: int, sequence: int) -> None:
         self._refinement.committed(node, sequence)

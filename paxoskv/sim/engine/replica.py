@@ -16,7 +16,7 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.paxos.messages import TakeOver
+from paxoskv.paxos.messages import Shortened, TakeOver
 from paxoskv.sim.engine.call import is_same_stream
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
@@ -416,7 +416,7 @@ class Replica:
         if self.transactions.counters["finishing_groups"] and self._rng.random() < self.group_crashes:
             self.die_after = self._rng.randrange(100)
         if self.on_take_over is not None:
-            recipients = [node for node, sent in effects.sends.items() if TakeOver in map(type, sent)]
+            recipients = [node for node, sent in effects.sends.items() if any(map(_is_take_over, sent))]
             if recipients:
                 self.on_take_over(self.number, recipients)
         if self.die_after is not None and effects.journal:
@@ -578,3 +578,7 @@ class Replica:
         else:
             self._checkpointing = False
             self._coverage["checkpoints_that_keep_the_journal"] += 1
+
+
+def _is_take_over(message: object) -> bool:
+    return type(message.request if type(message) is Shortened else message) is TakeOver

@@ -32,6 +32,7 @@ from paxoskv.sim.workload import key_names
 
 # Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
+_SHORT_ACCEPTS_SHARE: Final = 0.3
 _RETRYING_SHARE: Final = 0.6
 _TRANSACTIONS_SHARE: Final = 0.2
 _HEALTHY_SHARE: Final = 0.08
@@ -188,6 +189,8 @@ class Simulations:
             drawn = add_retries(drawn)
         if not drawn.distant_s:
             drawn = add_rare_paths(drawn)
+        if drawn.take_over and drawn.new_rng("short accepts").random() < _SHORT_ACCEPTS_SHARE:
+            drawn = replace(drawn, short_accepts=True)
         if self.transactions is None and suits_damage(drawn) and drawn.new_rng("is damaged").random() < _DAMAGE_SHARE:
             drawn = replace(drawn, damage=_DAMAGE)
         return change(drawn, self.changes)
