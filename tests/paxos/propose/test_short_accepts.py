@@ -1,0 +1,271 @@
+"""A schedule for each rule of short Accepts (protocol.md section 11). Each fails with its mutants."""
+
+import pytest
+from harness.moves import KEY, MovingCluster
+from harness.rules import Rules
+
+from paxoskv.core import features
+from paxoskv.core.errors import ProtocolError
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import APPEND, CONDITION_FAILED, DELETE, EXPIRE, NEVER, OK, PUT, Operation
+from paxoskv.paxos.messages import LacksBase, Proposals, Shortened, TakeOver
+from paxoskv.paxos.register import user_view
+from paxoskv.paxos.short_accepts import DamagedBase
+from paxoskv.wire import paxos
+
+ABC = (1, 2, 3)
+VALUE = bytes(range(256)) * 16
+SHORT = "paxos.short_accepts:ShortAccepts."
+ROUNDS = "paxos.propose.rounds:Rounds."
+rules = Rules()
+catches = rules.catches
+
+
+def with_value(*keys, **options):
+    """Return a cluster in which node 1 owns the keys, and all nodes have their value in storage and not the journal."""
+    cluster = MovingCluster(3, take_over=True, **options)
+    for key in keys or [KEY]:
+        cluster.put(ABC, VALUE, key)
+    for node in ABC:
+        cluster.checkpoint(node)
+    return cluster
+
+
+def append(cluster, nodes, suffix, key=KEY):
+    assert cluster.call(nodes, APPEND, suffix, key).status == OK
+
+
+def value_at(cluster, node, key=KEY):
+    return user_view(cluster.record(node, key).register)[0]
+
+
+def journal_bytes(cluster, node):
+    return sum(len(entry) for row in cluster.nodes[node].disk.rows for entry in row)
+
+
+def bounce(cluster, node):
+    cluster.crash(node)
+    try:
+        cluster.restart(node)
+    except (DamagedBase, IndexError) as error:
+        raise AssertionError("the replay has failed") from error
+
+
+def save_early(cluster, node, *keys):
+    """Write records as a checkpoint does that ends before it can trim the journal."""
+    records = [cluster.record(node, key) for key in keys]
+    cluster.nodes[node].disk.write_records([(each.key, None if each.is_void else each.to_blob()) for each in records])
+
+
+UNCHANGED = {
+    "expire": (OK, lambda: Operation(EXPIRE, KEY, expiry=2**50)),
+    "persist": (OK, lambda: Operation(EXPIRE, KEY, expiry=NEVER)),
+    "append": (OK, lambda: Operation(APPEND, KEY, b"x")),
+    "same value": (OK, lambda: Operation(PUT, KEY, VALUE)),
+    "failed put": (CONDITION_FAILED, lambda: Operation(PUT, KEY, b"x", 0)),
+    "failed delete": (CONDITION_FAILED, lambda: Operation(DELETE, KEY, None, 1)),
+}
+
+
+@pytest.mark.parametrize("call", UNCHANGED)
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_call_that_keeps_the_value_neither_proposes_nor_journals_it(call, node):
+    cluster, (status, build) = with_value(), UNCHANGED[call]
+    cluster.run_among(seconds=5)  # The owner is no longer active, so node 2 takes the key from it.
+    operation, sizes = build(), []
+    operation.deadline = cluster.now + 1
+
+    def is_done():
+        accepts = [each.message for each in cluster.packets if isinstance(each.message, Proposals | Shortened)]
+        sizes.extend(len(paxos.CODEC.encode(each)) for each in accepts)
+        return operation.done and not cluster.packets
+
+    cluster.submit(node, operation)
+    cluster.run_among(until=is_done)
+    assert cluster.result(operation).status == status
+    assert 0 < max(sizes) < len(VALUE) / 4
+    assert all(0 < journal_bytes(cluster, each) < len(VALUE) / 4 for each in ABC)
+    assert len({cluster.record(each).register for each in ABC}) == 1
+
+
+def test_a_small_or_changed_value_is_sent_whole():
+    cluster = with_value()
+    for value in (VALUE[::-1], VALUE[::-1][:-1], b"small", b"small"):
+        cluster.submit(1, Operation(PUT, KEY, value, deadline=cluster.now + 1))
+        assert [type(each.message) for each in cluster.of(1, 2)] == [Proposals]
+        cluster.run_among(seconds=0.05)
+
+
+@catches("U4", "no feature gate", SHORT + "shorten", "self.is_enabled and registers", "registers")
+def test_nothing_is_shortened_until_the_feature_is_enabled():
+    cluster = with_value()
+    for node in ABC:
+        cluster.engine(node).use_features(set(features.ALL) - {features.SHORT_ACCEPTS})
+    cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+    assert not cluster.of(1, 2, Shortened)
+    cluster.run_among(seconds=0.05)
+    assert all(journal_bytes(cluster, each) > len(VALUE) for each in ABC)
+
+
+# A replica without the base.
+
+
+@catches("U1", "not sent again", ROUNDS + "on_lacks_base", "self._context.send(sender, batch.whole)", "pass", b"x")
+@pytest.mark.parametrize("missed", [b"x", None])
+def test_a_replica_that_lacks_the_base_gets_the_whole_register_without_a_timeout(missed):
+    cluster, key = with_value(), KEY if missed else b"never seen"
+    cluster.put((1, 2), VALUE + (missed or b""), key)
+    operation = Operation(APPEND, key, b"y", deadline=cluster.now + 1)
+    cluster.submit(1, operation)
+    cluster.deliver(cluster.of(1, 3, Shortened)[0])
+    assert cluster.of(3, 1, LacksBase)
+    assert not cluster.nodes[3].disk.queued
+    cluster.exchange(1, 3)
+    assert operation.done
+    assert value_at(cluster, 3, key) == VALUE + (missed or b"") + b"y"
+
+
+@catches("U1", "always one step behind", ROUNDS + "on_lacks_base", "self._lacked.update(batch.keys)", "pass")
+def test_the_step_after_a_missing_base_is_whole_so_that_a_lagging_replica_catches_up():
+    cluster = with_value()
+    append(cluster, (1, 2), b"x")
+    cluster.submit(1, Operation(APPEND, KEY, b"y", deadline=cluster.now + 1))
+    cluster.exchange(1, 3)
+    for form in (Proposals, Shortened):
+        cluster.submit(1, Operation(APPEND, KEY, b"z", deadline=cluster.now + 1))
+        assert cluster.of(1, 3, form)
+        cluster.exchange(1, 3)
+
+
+def test_a_take_over_whose_base_the_peer_lacks_is_still_a_take_over_when_it_is_sent_whole():
+    cluster = with_value()
+    cluster.put((2, 1, 3), b"", b"reserves ballots")
+    append(cluster, (1, 2), b"x")
+    cluster.run_among((1, 2), seconds=0.01)
+    cluster.crash(1)
+    cluster.packets.clear()
+    operation = Operation(APPEND, KEY, b"y", deadline=cluster.now + 1)
+    cluster.submit(2, operation)
+    [packet] = cluster.of(2, 3, Shortened)
+    cluster.deliver(packet)
+    cluster.deliver(cluster.of(3, 2, LacksBase)[0])
+    assert cluster.of(2, 3, TakeOver)
+    cluster.exchange(2, 3)
+    assert operation.done
+    assert value_at(cluster, 2) == value_at(cluster, 3) == VALUE + b"xy"
+
+
+def damage(record):
+    record.register = record.register[:-1] + b"!"
+
+
+@catches("U2", "no checksum", SHORT + "_rebuild", "crc32(register) != message.checksums[index]", "False")
+def test_a_damaged_base_is_replaced_and_counted_instead_of_becoming_a_new_version():
+    cluster = with_value()
+    damage(cluster.record(3))
+    append(cluster, ABC, b"x")
+    assert [value_at(cluster, each) for each in ABC] == [VALUE + b"x"] * 3
+    assert cluster.engine(3).acceptor.conflicts == 1
+
+
+def test_a_replay_over_a_damaged_base_fails():
+    cluster = with_value()
+    append(cluster, ABC, b"x")
+    cluster.crash(3)
+    cluster.nodes[3].disk.records[KEY] = cluster.nodes[3].disk.records[KEY][:-1] + b"!"
+    with pytest.raises(ValueError, match="is damaged"):
+        cluster.restart(3)
+
+
+# Replay.
+
+
+@catches("U3", "never replayed", SHORT + "expand_entry", "resident[keys[index]].accepted == base", "False")
+def test_a_replay_rebuilds_a_chain_of_votes_from_the_stored_base():
+    cluster = with_value()
+    for suffix in (b"a", b"b", b"c"):
+        append(cluster, ABC, suffix)
+    for node in ABC:
+        before = cluster.record(node).to_blob()
+        bounce(cluster, node)
+        assert cluster.record(node).to_blob() == before
+    assert cluster.get(ABC) == VALUE + b"abc"
+
+
+@catches("U3", "any base", SHORT + "expand_entry", "resident[keys[index]].accepted == base", "True", 1)
+@pytest.mark.parametrize("saved_after", [1, 2, 3])
+def test_a_replay_skips_the_votes_that_a_checkpoint_has_saved_and_applies_the_later_ones(saved_after):
+    cluster = with_value()
+    for count, suffix in enumerate((b"a", b"b", b"c"), 1):
+        append(cluster, ABC, suffix)
+        if count == saved_after:
+            save_early(cluster, 3, KEY)
+    bounce(cluster, 3)
+    assert value_at(cluster, 3) == VALUE + b"abc"
+
+
+@catches("U3", "all or nothing", SHORT + "expand_entry", "keys[index]].accepted == base", "keys[0]].accepted == base")
+def test_a_replay_applies_the_rest_of_a_batch_of_which_a_checkpoint_has_saved_one_key():
+    keys = [b"saved", b"unsaved"]
+    cluster = with_value(*keys)
+    cluster.submit(1, *[Operation(APPEND, key, b"x", deadline=cluster.now + 1) for key in keys])
+    assert len(cluster.of(1, 3, Shortened)[0].message.bases) == 2
+    cluster.exchange(*ABC)
+    save_early(cluster, 3, b"saved")
+    bounce(cluster, 3)
+    assert [value_at(cluster, 3, key) for key in keys] == [VALUE + b"x"] * 2
+
+
+@catches("U3", "a dropped base", SHORT + "expand_entry", ".accepted == base", ".accepted <= base", False)
+@pytest.mark.parametrize("is_written_again", [False, True])
+def test_a_replay_skips_the_votes_of_a_key_whose_drop_a_checkpoint_has_saved(is_written_again):
+    cluster = with_value()
+    append(cluster, ABC, b"a")
+    assert cluster.call(ABC, DELETE).status == OK
+    rows = cluster.nodes[3].disk.rows
+    cluster.run_among(seconds=30, until=lambda: cluster.record(3).is_void and not cluster.nodes[3].disk.queued)
+    assert cluster.record(3).is_void
+    assert any(type(paxos.CODEC.decode(entry)) is Shortened for row in rows for entry in row)
+    save_early(cluster, 3, KEY)
+    if is_written_again:
+        cluster.put(ABC, VALUE[::-1])
+        append(cluster, ABC, b"b")
+    bounce(cluster, 3)
+    assert value_at(cluster, 3) == (VALUE[::-1] + b"b" if is_written_again else None)
+
+
+@catches("U3", "no checkpoint", SHORT + "wants_checkpoint", "self.replay_bytes >", "0 >")
+def test_omitted_values_bring_on_a_checkpoint_also_after_a_restart():
+    cluster = with_value(capacity=Capacity(replay_bytes=3 * len(VALUE)))
+    for count in range(1, 4):
+        append(cluster, ABC, b"x")
+        assert cluster.engine(3).wants_checkpoint == (count == 3)
+    bounce(cluster, 3)
+    assert cluster.engine(3).wants_checkpoint
+    cluster.checkpoint(3)
+    assert not cluster.engine(3).wants_checkpoint
+
+
+def test_a_hung_disk_stops_the_votes_after_as_many_short_accepts_as_whole_ones():
+    """Until its commit, each vote keeps a whole register in memory."""
+    cluster = with_value(capacity=Capacity(backlog_bytes=4 * len(VALUE)))
+    for _ in range(6):
+        cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+        for packet in cluster.of(1, 3):
+            cluster.deliver(packet)
+        cluster.exchange(1, 2)
+    assert len(cluster.nodes[3].disk.queued) == 4
+
+
+@pytest.mark.parametrize("field", ["bases", "checksums", "epoch"])
+def test_a_short_accept_whose_fields_disagree_is_malformed(field):
+    cluster = with_value()
+    cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+    message = cluster.of(1, 2, Shortened)[0].message
+    assert paxos.CODEC.decode(paxos.CODEC.encode(message)) == message
+    setattr(message, field, 7 if field == "epoch" else ())
+    with pytest.raises(ProtocolError):
+        paxos.CODEC.decode(paxos.CODEC.encode(message))
+
+
+test_mutant = rules.mutant_test()
