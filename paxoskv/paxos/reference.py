@@ -77,6 +77,9 @@ What the engine adds
 The engine adds batching, storage, forwarding, expiry and moves; `paxoskv.paxos` maps them to modules. One addition
 matters on a first put. The lineage covers only a node's retries: a client that resends through another node is
 recognised by a *result table* in the register (docs/internals/retryable-writes.md). Part 2 has an outline of it.
+
+An Accept may also omit a large value and name an earlier version that has it, which is sound because a version names
+one proposal (A3). The acceptor rebuilds the whole register before it applies any rule below (U1 to U3).
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping

@@ -54,7 +54,8 @@ async def test_scripts_are_denied_only_once_all_nodes_are_upgraded(release, mode
         release.start_node(cluster, 3)
         assert await exit_code(cluster, 3) == 3
         assert (
-            "does not support (grouped-resends, replica-checksums, script-rights, staged-moves, take-over, "
+            "does not support (grouped-resends, replica-checksums, script-rights, short-accepts, staged-moves, "
+            "take-over, "
             "transaction-groups, write-digests)" in cluster.nodes[3].log_tail
         )
 

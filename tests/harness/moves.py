@@ -76,6 +76,15 @@ class MovingCluster(Cluster):
         assert self.map(nodes[0]).move is None
         self.run_among(nodes, 0.3)
 
+    def collect(self, nodes, key=KEY, drop=()):
+        """Let the key's home try to collect its tombstone."""
+        self.run_among(nodes, 0.1, drop)
+        home = self.engine(nodes[0]).context.placement.home(key)
+        self.engine(home).tombstone_gc.offer(key, self.record(home, key).accepted)
+        self.engine(home).tombstone_gc.tick()
+        self.end_iteration(home)
+        self.run_among(nodes, 2.0, drop)
+
     def record(self, number, key=KEY):
         resident = self.engine(number).records.resident.get(key)
         return resident or Records(0).admit(key, self.nodes[number].disk.records.get(key))

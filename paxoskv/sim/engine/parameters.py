@@ -178,6 +178,7 @@ class Configuration:
             timer_wheel_bytes=self.cache_bytes // 8,
             repairs=self.repairs,
             short_accept_bytes=1 if self.short_accepts else drawn.short_accept_bytes,
+            replay_bytes=self.journal_bytes if self.short_accepts else drawn.replay_bytes,
             anti_entropy=not self.distant_s,
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,

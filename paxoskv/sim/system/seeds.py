@@ -30,6 +30,7 @@ _WORKLOADS: Final = (
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
 _GATEWAYS_SHARE: Final = 0.25
+_SHORT_ACCEPTS_SHARE: Final = 0.3
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
 _LOAD_TRIALS_SHARE: Final = 0.01
@@ -72,9 +73,12 @@ class SystemSimulations:
                 scenario = only_trial(scenario, rng.choice(LIGHT_TRIALS if share < _TRIALS_SHARE else LOAD_TRIALS))
             elif share > 1 - _DAMAGE_TRIALS_SHARE:
                 scenario = only_trial(scenario, rng.choice(DAMAGE_TRIALS))
-        may_have_gateways = self.transactions is None and not scenario.trial
-        if may_have_gateways and random.Random(f"{seed} has a gateway").random() < _GATEWAYS_SHARE:
+        is_ordinary = self.transactions is None and not scenario.trial
+        if is_ordinary and random.Random(f"{seed} has a gateway").random() < _GATEWAYS_SHARE:
             scenario = add_gateways(scenario)
+        if is_ordinary and random.Random(f"{seed} has short accepts").random() < _SHORT_ACCEPTS_SHARE:
+            # The workloads' values are far below the usual size limit.
+            scenario = replace(scenario, capacity=replace(scenario.capacity, short_accept_bytes=1))
         return change(scenario, self.changes)
 
     def simulate(self, seed: int) -> Report:

@@ -71,16 +71,6 @@ def request_page(cluster, source, receiver, start=b""):
     return page
 
 
-def collect(cluster, nodes, key=KEY, drop=()):
-    """Let the key's home try to collect its tombstone."""
-    cluster.run_among(nodes, 0.1, drop)
-    home = cluster.engine(nodes[0]).context.placement.home(key)
-    cluster.engine(home).tombstone_gc.offer(key, cluster.record(home, key).accepted)
-    cluster.engine(home).tombstone_gc.tick()
-    cluster.end_iteration(home)
-    cluster.run_among(nodes, 2.0, drop)
-
-
 @catches("M1", COORDINATOR + "_on_result", " and result.status == operations.OK", "")
 @catches(
     "M1", COORDINATOR + "propose", "latest = self._store.latest", "latest = self._store.latest; self.offer(successor)"
@@ -242,7 +232,7 @@ def test_versions_increase_across_a_collected_tombstone_and_a_move():
     promise(cluster, ABC, 99)
     before = cluster.put(ABC, b"x")
     cluster.call(ABC, DELETE)
-    collect(cluster, ABC)
+    cluster.collect(ABC)
     assert cluster.record(1).is_void
     cluster.begin_move(ABC, (4, 5, 6))
     cluster.finish_move(cluster.up)
@@ -322,7 +312,7 @@ def test_a_delayed_page_does_not_restore_a_deleted_key():
     cluster.run_among(until=lambda: cluster.of(1, 2, SyncPage))
     [late] = cluster.of(1, 2, SyncPage)
     cluster.call((1, 2), DELETE, drop=SyncPage)
-    collect(cluster, (1, 2), drop=SyncPage)
+    cluster.collect((1, 2), drop=SyncPage)
     cluster.deliver(late, keep=True)
     cluster.finish_move((1, 2))
     assert cluster.get((2,)) is None
@@ -338,7 +328,7 @@ def slept_through_a_round_trip():
     cluster.begin_move(BCD, cluster.up, 3)
     cluster.finish_move(BCD)
     cluster.call(BCD, DELETE, key=key)
-    collect(cluster, BCD, key)
+    cluster.collect(BCD, key)
     assert cluster.record(2, key).is_void
     cluster.begin_move(BCD, cluster.up, 0)
     cluster.finish_move(BCD)
@@ -371,7 +361,7 @@ def test_replaying_a_purge_over_a_later_checkpoint_loses_no_vote():
     version = cluster.put(cluster.up, b"again", key)
     promise(cluster, cluster.up, 99)
     cluster.call(cluster.up, DELETE)
-    collect(cluster, cluster.up)
+    cluster.collect(cluster.up)
     disk = cluster.nodes[1].disk
     rows = list(disk.rows)
     cluster.checkpoint(1)

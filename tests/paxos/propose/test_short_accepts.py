@@ -1,7 +1,7 @@
 """A schedule for each rule of short Accepts (protocol.md section 11). Each fails with its mutants."""
 
 import pytest
-from harness.moves import KEY, MovingCluster
+from harness.moves import KEY, MovingCluster, key_where
 from harness.rules import Rules
 
 from paxoskv.core import features
@@ -140,10 +140,9 @@ def test_the_step_after_a_missing_base_is_whole_so_that_a_lagging_replica_catche
 def test_a_take_over_whose_base_the_peer_lacks_is_still_a_take_over_when_it_is_sent_whole():
     cluster = with_value()
     cluster.put((2, 1, 3), b"", b"reserves ballots")
+    cluster.run_among(seconds=0.02)
     append(cluster, (1, 2), b"x")
     cluster.run_among((1, 2), seconds=0.01)
-    cluster.crash(1)
-    cluster.packets.clear()
     operation = Operation(APPEND, KEY, b"y", deadline=cluster.now + 1)
     cluster.submit(2, operation)
     [packet] = cluster.of(2, 3, Shortened)
@@ -219,11 +218,11 @@ def test_a_replay_applies_the_rest_of_a_batch_of_which_a_checkpoint_has_saved_on
 @catches("U3", "a dropped base", SHORT + "expand_entry", ".accepted == base", ".accepted <= base", False)
 @pytest.mark.parametrize("is_written_again", [False, True])
 def test_a_replay_skips_the_votes_of_a_key_whose_drop_a_checkpoint_has_saved(is_written_again):
-    cluster = with_value()
+    cluster = with_value(capacity=Capacity(tombstones=1))
     append(cluster, ABC, b"a")
     assert cluster.call(ABC, DELETE).status == OK
     rows = cluster.nodes[3].disk.rows
-    cluster.run_among(seconds=30, until=lambda: cluster.record(3).is_void and not cluster.nodes[3].disk.queued)
+    cluster.collect(ABC)
     assert cluster.record(3).is_void
     assert any(type(paxos.CODEC.decode(entry)) is Shortened for row in rows for entry in row)
     save_early(cluster, 3, KEY)
@@ -232,6 +231,27 @@ def test_a_replay_skips_the_votes_of_a_key_whose_drop_a_checkpoint_has_saved(is_
         append(cluster, ABC, b"b")
     bounce(cluster, 3)
     assert value_at(cluster, 3) == (VALUE[::-1] + b"b" if is_written_again else None)
+
+
+@catches("U3", "a purged base", SHORT + "expand_entry", ".accepted == base", ".accepted <= base", False)
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_replay_skips_the_votes_of_a_key_whose_purge_a_checkpoint_has_saved(returns):
+    cluster = MovingCluster(4, take_over=True)
+    key = key_where(cluster.map(1).begin_move(cluster.map(1).members, 3).finish_move(), lambda nodes, _: 1 not in nodes)
+    cluster.put(cluster.up, VALUE, key)
+    cluster.checkpoint(1)
+    append(cluster, cluster.up, b"a", key)
+    cluster.begin_move(cluster.up, cluster.up, 3)
+    cluster.finish_move(cluster.up)
+    cluster.run_among()
+    assert cluster.record(1, key).is_void
+    save_early(cluster, 1, key)
+    if returns:
+        cluster.begin_move(cluster.up, cluster.up, 0)
+        cluster.finish_move(cluster.up)
+        append(cluster, cluster.up, b"b", key)
+    bounce(cluster, 1)
+    assert value_at(cluster, 1, key) == (VALUE + b"ab" if returns else None)
 
 
 @catches("U3", "no checkpoint", SHORT + "wants_checkpoint", "self.replay_bytes >", "0 >")
