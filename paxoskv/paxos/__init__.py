@@ -11,6 +11,7 @@ implement it with batching and storage. docs/internals/architecture.md follows o
       its take-over              propose.take_over                the floor rule
     apply                        propose.evaluate                 expiry, result tables
     Proposer._ask, is_chosen     propose.rounds                   batches, retransmission
+    an Accept's register         short_accepts                    omitting a value that has not changed
     results by version           propose.evaluations              results that another node computed
     Proposer.read                read.reader, repair              versions instead of registers, scans
 

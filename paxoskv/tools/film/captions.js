@@ -8,6 +8,7 @@ const NOTES = {
   Reserved: "A node reserves ballots on disk in advance, so that a take-over need not wait for its own promise to be durable.",
   Accepted: "An acceptor replies only after the value is durable, so a crash cannot undo its vote.",
   Refused: "An acceptor refuses a ballot below its promise, and a take-over that builds on an outdated value. It returns the ballot to exceed.",
+  LacksBase: "An Accept may omit a large value that has not changed. An acceptor that lacks the earlier vote asks for the whole Accept.",
   Read: "A read asks a majority for their accepted version. It needs no disk write.",
   Version: "If a majority reports the same version, no newer write completed before the read began.",
   Fetch: "Read replies carry only versions. A node fetches the value only if it lacks it.",
@@ -73,6 +74,7 @@ const MESSAGE_SENTENCES = {
   Accepted: (m, who, whom) =>
     m.ballot ? `${who} tells ${whom} that it has accepted ${m.ballot} for ${keysOf(m)}` : `${who} tells ${whom} that it has accepted ${keysOf(m) || "the proposal"}`,
   Refused: (m, who, whom) => `${who} refuses ${whom} for key ${shown(m.key)}: it has promised ballot ${m.promised}`,
+  LacksBase: (m, who, whom) => `${who} tells ${whom} that it lacks the value that the Accept has omitted`,
   Read: (m, who, whom) => `${who} asks ${whom} which version of key ${shown(m.key)} ${theyOrIt(whom, "they have", "it has")} accepted`,
   Version: (m, who, whom) =>
     `${who} tells ${whom} that it has accepted ${m.accepted === "-" ? "nothing" : m.accepted}${m.key === undefined ? "" : ` for key ${shown(m.key)}`}`,
@@ -262,6 +264,7 @@ const RECEIVED = {
   Reserved: (m) => `its reservation of the ballots below ${m.ballot}`,
   Accepted: (m) => `the acceptance of ${m.ballot ?? "its proposal"}${keysOf(m) ? ` for ${keysOf(m)}` : ""}`,
   Refused: (m) => `the refusal: ballot ${m.promised} was promised for key ${shown(m.key)}`,
+  LacksBase: () => "the request for the whole Accept",
   Read: (m) => `a request for its version of key ${shown(m.key)}`,
   Version: (m) => `the version ${m.accepted === "-" ? "nothing accepted" : m.accepted}`,
   Fetch: (m) => `the request for the value of key ${shown(m.key)}`,

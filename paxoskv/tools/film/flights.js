@@ -8,6 +8,7 @@ const LABELS = {
   Accept: (m) => `${messageKind(m) === "TakeOver" ? "take over:" : "accept"} ${m.value === null ? "absent" : shown(m.value, 12)}`,
   Accepted: () => "accepted",
   Refused: (m) => `no: ${m.promised}`,
+  LacksBase: () => "whole value?",
   Read: (m) => `version of ${shown(m.key, 8)}?`,
   Version: (m) => (m.accepted === "-" ? "none" : m.accepted),
   Fetch: () => "value?",
@@ -36,7 +37,7 @@ const LABELS = {
   ReadIndex: (m) => (m.index < 0 ? "not leader" : `to ${m.index}`),
 };
 const ANSWERS = new Set(["Promised", "Accepted", "Version", "Register", "RelayAnswer", "Appended", "Vote", "ReadIndex", "Stored", "Page", "Forgotten"]);
-const REFUSALS = new Set(["Refused", "NotHolder", "Rejected", "Expected"]);
+const REFUSALS = new Set(["Refused", "LacksBase", "NotHolder", "Rejected", "Expected"]);
 
 function paintFlights(now) {
   const { stage, reel } = now;

@@ -15,14 +15,26 @@ from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 def test_a_power_cut_during_a_checkpoint_loses_no_append_to_a_large_value(tmp_path):
     cluster = LocalCluster(prepare(tmp_path / "cluster", 1, free_base_port(1), "paxos"), ())
     disk, [endpoint] = power_cut.Disk(tmp_path / "disk"), cluster.endpoints
-    serve = ["serve", "--config", cluster.config.path, "--node", 1, "--data", disk.root / "data", "--journal-bytes", "8k"]
+    serve = [
+        "serve",
+        "--config",
+        cluster.config.path,
+        "--node",
+        1,
+        "--data",
+        disk.root / "data",
+        "--journal-bytes",
+        "8k",
+    ]
     program = [sys.executable, appending_node.__file__, endpoint, disk.root / power_cut.ACKNOWLEDGED, *serve]
     shim = compiled_shim(power_cut.SOURCE.read_text(), tmp_path)
     assert disk.run(shim, [str(each) for each in program]) == appending_node.KILLED
 
     acknowledgements = [at for at, each in enumerate(disk.log) if each.path.name == power_cut.ACKNOWLEDGED]
     under_load = range(acknowledgements[len(KEYS)], len(disk.log))
-    journaled = sum(len(disk.log[at].data.strip(b"\0")) > 5000 for at in under_load if "journal" in disk.log[at].path.name)
+    journaled = sum(
+        len(disk.log[at].data.strip(b"\0")) > 5000 for at in under_load if "journal" in disk.log[at].path.name
+    )
     assert journaled < appending_node.CHANGES / 2, "the journal has omitted no value"
     # Just after a sync of the database, its records are ahead of a journal that has not been trimmed yet.
     saves = [at + 1 for at in under_load if disk.log[at].kind == "sync" and disk.log[at].path.name.endswith("-wal")]
