@@ -80,7 +80,7 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
         remains = JournalRemains(copy / datafile.JOURNAL, meta)
         if damage.problems:
             await asyncio.to_thread(rebuilt.mkdir, datafile.DIRECTORY_MODE)
-            # Paxos votes stand alone, but Raft rows cannot be replayed across a gap.
+            # Raft rows cannot be replayed across a gap. Paxos skips only the votes whose base was in it (U3).
             runs = remains.runs()[:1] if meta["mode"] == "raft" else remains.runs()
             groups, salt = chain.from_iterable(runs), journal.salt_of(meta["uuid"])
             expected = totals.Totals.from_metadata(meta)

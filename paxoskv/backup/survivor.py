@@ -43,7 +43,8 @@ _SLICE_RECORDS: Final = 1024
 _ENGINE_OPTIONS: Final[dict[str, Any]] = {
     "cache_bytes": 16 << 20,
     "value_bytes_max": VALUE_BYTES_CEILING,
-    # Replay must not pause for a checkpoint. The journal's length bounds the memory instead.
+    # Replay must not pause for a checkpoint. The node had to keep the same changed records in its cache, so the size
+    # of that cache bounds the memory instead.
     "capacity": Capacity(excess_bytes=sys.maxsize // 2),
 }
 

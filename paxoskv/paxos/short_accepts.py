@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.rare_branches import RareBranch
+from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.messages import Proposals, Shortened
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import with_value_of, without_value_of
@@ -78,12 +79,13 @@ class ShortAccepts:
         registers = [self._rebuild(message, index) for index in range(len(keys))]
         return replace(message.request, accept_registers=tuple(registers))
 
-    def expand_entry(self, entry: Shortened) -> Proposals:
-        """Return the part of a journal entry that a replay must apply (U3). Raises DamagedBase.
+    def expand_entry(self, entry: Shortened) -> tuple[Proposals, dict[bytes, int]]:
+        """Return the part of a journal entry that a replay must apply (U3), and the ballots of the votes that it skips.
 
         The acceptor had each base when it wrote the entry, and a replay repeats all changes in order. So a record is at
         another version only if a checkpoint has saved a later state of it. That state either includes this vote or a
-        higher one, or follows a drop or purge of the key. In both cases the vote has no effect that lasts.
+        higher one, or follows a drop or purge of the key. In both cases the vote has no effect that lasts. Raises
+        DamagedBase.
         """
         request, resident = entry.request, self._records.resident
         keys, versions = request.accept_keys, request.accept_versions
@@ -92,12 +94,13 @@ class ShortAccepts:
         self._checksums = {}
         registers = tuple([self._rebuild(entry, index) for index in kept])
         self.replay_bytes += sum(map(len, registers))
-        return replace(
+        whole = replace(
             request,
             accept_keys=tuple([keys[index] for index in kept]),
             accept_versions=tuple([versions[index] for index in kept]),
             accept_registers=registers,
         )
+        return whole, {keys[index]: ballot_of(versions[index]) for index in sorted({*range(len(keys))} - {*kept})}
 
     def _rebuild(self, message: Shortened, index: int) -> bytes:
         key, register = message.request.accept_keys[index], message.request.accept_registers[index]

@@ -8,7 +8,7 @@ from paxoskv.core import features
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, CONDITION_FAILED, DELETE, EXPIRE, NEVER, OK, PUT, Operation
-from paxoskv.paxos.messages import LacksBase, Proposals, Shortened, TakeOver
+from paxoskv.paxos.messages import LacksBase, Proposals, Purged, Shortened, TakeOver
 from paxoskv.paxos.register import user_view
 from paxoskv.paxos.short_accepts import DamagedBase
 from paxoskv.wire import paxos
@@ -252,6 +252,44 @@ def test_a_replay_skips_the_votes_of_a_key_whose_purge_a_checkpoint_has_saved(re
         append(cluster, cluster.up, b"b", key)
     bounce(cluster, 1)
     assert value_at(cluster, 1, key) == (VALUE + b"ab" if returns else None)
+
+
+@catches("U3", "no promise", "paxos.recovery:Recovery._keep_promise", "ballot > (record", "0 > (record")
+def test_a_skipped_vote_does_not_return_when_its_purge_is_lost_and_its_base_comes_back():
+    cluster = MovingCluster(5, take_over=True)
+    key = key_where(cluster.map(1).begin_move(cluster.map(1).members, 3).finish_move(), lambda nodes, _: 1 not in nodes)
+    disk, others = cluster.nodes[1].disk, (2, 3, 4, 5)
+    cluster.put(cluster.up, VALUE, key)
+    cluster.checkpoint(1)
+    # Only node 1 votes for this append, and the others move the slot away from it.
+    cluster.submit(1, Operation(APPEND, key, b"unchosen", deadline=cluster.now + 0.001))
+    cluster.packets.clear()
+    while cluster.commit(1):
+        pass
+    cluster.crash(1)
+    cluster.begin_move(others, (1, *others), 3)
+    cluster.finish_move(others)
+    cluster.restart(1)
+
+    def is_purge_queued():
+        entries = [paxos.CODEC.decode(entry) for _, row in disk.queued for entry in row]
+        return any(type(entry) is Purged and key in entry.keys for entry in entries)
+
+    # A checkpoint saves the deletion, and the power fails before the purge is committed.
+    cluster.run_among(seconds=10, until=is_purge_queued)
+    assert is_purge_queued()
+    while key in disk.records:
+        cluster.step_checkpoint(1)
+    bounce(cluster, 1)
+    cluster.run_among(seconds=3)
+    # The slot returns, and a checkpoint that does not finish saves the base again.
+    cluster.begin_move(cluster.up, cluster.up, 0)
+    cluster.finish_move(cluster.up)
+    while key not in disk.records:
+        cluster.step_checkpoint(1)
+    append(cluster, (2, 1, 3), b"acknowledged", key)
+    bounce(cluster, 1)
+    assert cluster.get((4, 1, 5), key) == VALUE + b"acknowledged"
 
 
 @catches("U3", "no checkpoint", SHORT + "wants_checkpoint", "self.replay_bytes >", "0 >")
