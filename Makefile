@@ -250,7 +250,7 @@ $(WHEEL): pyproject.toml setup.py Makefile $(shell $(SOURCES))
 	@echo "installing mypyc into build/venv ..."
 	@$(call PREPARE_VENV,$(COMPILED_PYTHON),build/venv)
 	@$(WHEEL_IDENTITY) >build/stamp
-	@build/venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client
+	@build/venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client zlib-ng
 	@echo "building the wheel, which takes a few minutes ..."
 	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy build/venv/bin/python -c 'from setuptools.build_meta import build_wheel; build_wheel("$(DIST)", {"quiet": "1"})'
 	@mv build/stamp $@

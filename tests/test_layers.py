@@ -97,7 +97,7 @@ HARMLESS = {
         "re",
         "struct",
     ),
-    *("typing", "zlib"),
+    *("typing", "zlib", "zlib_ng"),
 }
 HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}, "hashlib": {"blake2b"}}
 # Builtins that do I/O, run dynamic code or vary between processes.

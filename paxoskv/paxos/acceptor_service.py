@@ -74,25 +74,21 @@ class AcceptorService:
 
     def on_proposals(self, sender: int, message: Proposals) -> None:
         """Vote on a batch of Prepares and Accepts."""
-        self._context.requests += 1
-        if self._durability.is_stalled:
-            self.counters["ignored_while_disk_hangs"] += 1
-            return
-        if self._context.joining and (
-            type(message) is TakeOver or not self._bootstrap.has_promises_for(message.accept_keys)
-        ):
-            return
         # Usually one tuple is empty, and the concatenation copies nothing.
-        if self._pending_loads.has(sender, message, message.accept_keys + message.prepare_keys):
+        if self._may_vote(message) and self._pending_loads.has(
+            sender, message, message.accept_keys + message.prepare_keys
+        ):
             self._apply(sender, message)
 
     def on_shortened(self, sender: int, message: Shortened) -> None:
         """Rebuild a batch's registers and vote on it, or else ask for the whole batch (U1)."""
         request = message.request
-        if not self._pending_loads.has(sender, message, request.accept_keys + request.prepare_keys):
+        keys = request.accept_keys + request.prepare_keys
+        if not (self._may_vote(request) and self._pending_loads.has(sender, message, keys)):
             return
         try:
-            whole = self._short_accepts.expand(message)
+            # A backlog of a few kilobytes can expand to gigabytes. Whole batches arrive only as fast as they are read.
+            whole = None if self._durability.is_row_full else self._short_accepts.expand(message)
         except DamagedBase:
             # Either node may have the damaged copy. The whole register settles it, as it does for any other write.
             self._acceptor.conflicts += 1
@@ -101,7 +97,17 @@ class AcceptorService:
             _LACKS_BASE.hit()
             self._context.send(sender, LacksBase(request.number))
         else:
-            self.on_proposals(sender, whole)
+            self._apply(sender, whole)
+
+    def _may_vote(self, message: Proposals) -> bool:
+        """Count a request, and return False if this replica must ignore it."""
+        self._context.requests += 1
+        if self._durability.is_stalled:
+            self.counters["ignored_while_disk_hangs"] += 1
+            return False
+        return not self._context.joining or (
+            type(message) is not TakeOver and self._bootstrap.has_promises_for(message.accept_keys)
+        )
 
     def _apply(self, sender: int, message: Proposals) -> None:
         acceptor = self._acceptor

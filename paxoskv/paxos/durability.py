@@ -49,6 +49,11 @@ class Durability(Component):
         return self.is_cache_full or self._backlog_bytes > self._context.capacity.backlog_bytes
 
     @property
+    def is_row_full(self) -> bool:
+        """Whether this iteration's changes already take as much memory as an iteration should."""
+        return self._iteration_bytes > self._context.capacity.iteration_bytes
+
+    @property
     def uncommitted_since(self) -> float:
         """When the oldest uncommitted row was written; infinity if there is none."""
         return self._backlog[0][2] if self._backlog else inf

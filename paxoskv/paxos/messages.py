@@ -87,11 +87,13 @@ class Shortened(Fields, tag=41):
     """For each Accept, the version whose value belongs at the start of its own, or 0 if its register is whole."""
     checksums: tuple[Annotated[int, Meta(ge=0, le=2**32 - 1)], ...]
     """For each Accept with a base, the CRC-32 of its whole register."""
+    omitted_bytes: Number
+    """The size of the omitted values, for which the recipient needs memory."""
     epoch: Number
 
 
 class LacksBase(Fields, tag=42):
-    """The replica has ignored a `Shortened` request, because it cannot rebuild one of the registers."""
+    """The replica has ignored a `Shortened` request, because it cannot rebuild all of the registers now."""
 
     number: Number
 

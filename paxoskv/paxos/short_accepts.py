@@ -8,10 +8,10 @@ The wire and the journal are independent. A proposer shortens against its own vo
 An acceptor shortens what it journals against its own previous vote, in whichever form the Accept has arrived.
 """
 
-from typing import Final
-from zlib import crc32
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
+from zlib_ng.zlib_ng import crc32
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.rare_branches import RareBranch
@@ -28,6 +28,15 @@ class DamagedBase(ValueError):
     """A vote has the version that a short Accept names, but another value. That takes a damaged disk or memory."""
 
 
+class _Forms(NamedTuple):
+    """A register in both forms, with the register of its base."""
+
+    whole: bytes
+    base: bytes
+    short: bytes
+    checksum: int
+
+
 class ShortAccepts:
     """Converts between the two forms, using the votes of this node."""
 
@@ -38,44 +47,43 @@ class ShortAccepts:
         """The size of the values that the journal has omitted since the last checkpoint began."""
         self._records = records
         self._capacity = capacity
-        self._checksums: dict[bytes, tuple[bytes, int]] = {}
-        """By key, the registers of the latest batch with their checksums, which its journal entry needs again."""
+        self._latest: dict[bytes, _Forms] = {}
+        """By key, the registers of the latest batch. Its journal entry needs their short forms again."""
 
     @property
     def wants_checkpoint(self) -> bool:
         """Whether a replay would take too long. It must rebuild every register, however short the journal is."""
         return self.replay_bytes > self._capacity.replay_bytes
 
-    def shorten(self, request: Proposals, whole_keys: set[bytes] | None = None) -> Shortened | None:
-        """Return the request's short form, or None if nothing can be omitted.
-
-        The registers of `whole_keys` stay whole, and their keys are removed from that set.
-        """
+    def shorten(self, request: Proposals) -> Shortened | None:
+        """Return the request's short form, or None if nothing can be omitted."""
         registers, bytes_min = request.accept_registers, self._capacity.short_accept_bytes
         if not (self.is_enabled and registers) or max(map(len, registers)) < bytes_min:
             return None
         short, bases, checksums = list(registers), [0] * len(registers), [0] * len(registers)
-        known, self._checksums = self._checksums, {}
+        known, self._latest = self._latest, {}
         for index, key in enumerate(request.accept_keys):
-            register, record = registers[index], self._records.resident.get(key)
-            if whole_keys and key in whole_keys:
-                whole_keys.remove(key)
-            elif record is not None and (rest := without_value_of(register, record.register, bytes_min)) is not None:
-                earlier = known.get(key)
-                checksum = earlier[1] if earlier is not None and earlier[0] is register else crc32(register)
-                short[index], bases[index], checksums[index] = rest, record.accepted, checksum
-                self._checksums[key] = register, checksum
+            register, forms = registers[index], known.get(key)
+            if (record := self._records.resident.get(key)) is None:
+                continue
+            if forms is None or forms.whole is not register or forms.base is not record.register:
+                if (rest := without_value_of(register, record.register, bytes_min)) is None:
+                    continue
+                forms = _Forms(register, record.register, rest, crc32(register))
+            short[index], bases[index], checksums[index] = forms.short, record.accepted, forms.checksum
+            self._latest[key] = forms
         if not any(bases):
             return None
         shortened = replace(request, accept_registers=tuple(short), encoded=b"")
-        return Shortened(shortened, tuple(bases), tuple(checksums), request.epoch)
+        omitted_bytes = sum(map(len, registers)) - sum(map(len, short))
+        return Shortened(shortened, tuple(bases), tuple(checksums), omitted_bytes, request.epoch)
 
     def expand(self, message: Shortened) -> Proposals | None:
         """Return the whole request, or None if this replica lacks one of its bases (U1). Raises DamagedBase."""
         resident, keys = self._records.resident, message.request.accept_keys
         if any([base and resident[key].accepted != base for key, base in zip(keys, message.bases, strict=True)]):
             return None
-        self._checksums = {}
+        self._latest = {}
         registers = [self._rebuild(message, index) for index in range(len(keys))]
         return replace(message.request, accept_registers=tuple(registers))
 
@@ -91,7 +99,7 @@ class ShortAccepts:
         keys, versions = request.accept_keys, request.accept_versions
         kept = [index for index, base in enumerate(entry.bases) if not base or resident[keys[index]].accepted == base]
         (_REPLAYS if len(kept) == len(keys) else _SKIPS).hit()
-        self._checksums = {}
+        self._latest = {}
         registers = tuple([self._rebuild(entry, index) for index in kept])
         self.replay_bytes += sum(map(len, registers))
         whole = replace(
@@ -103,13 +111,14 @@ class ShortAccepts:
         return whole, {keys[index]: ballot_of(versions[index]) for index in sorted({*range(len(keys))} - {*kept})}
 
     def _rebuild(self, message: Shortened, index: int) -> bytes:
-        key, register = message.request.accept_keys[index], message.request.accept_registers[index]
+        key, short = message.request.accept_keys[index], message.request.accept_registers[index]
         if not message.bases[index]:
-            return register
-        register = with_value_of(register, self._records.resident[key].register)
+            return short
+        base = self._records.resident[key].register
+        register = with_value_of(short, base)
         # (U2) By (A3) the base is the same on every replica. If it is not, a vote would turn the damage into a new
         # version, which differs between replicas although each has it under a valid checksum.
         if crc32(register) != message.checksums[index]:
             raise DamagedBase(f"the record of key {key!r} is damaged")
-        self._checksums[key] = register, message.checksums[index]
+        self._latest[key] = _Forms(register, base, short, message.checksums[index])
         return register

@@ -8,7 +8,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.result_table import ResultTable
 from paxoskv.paxos import messages
 from paxoskv.paxos.ballot import VERSION_MAX
-from paxoskv.paxos.register import HEAD_BYTES, check, table_of
+from paxoskv.paxos.register import HEAD_BYTES, PRESENT, check, table_of
 from paxoskv.wire import framing
 from paxoskv.wire.peer import Codec
 from paxoskv.wire.tagged import make_codec
@@ -43,6 +43,9 @@ def _shortened(message: messages.Shortened) -> messages.Shortened:
         _take_over(request)
     else:
         _proposals(request)
+    for register, base in zip(request.accept_registers, message.bases, strict=True):
+        if base and not (register and register[0] & PRESENT):
+            raise ValueError("a base for a register without a value")
     return message
 
 

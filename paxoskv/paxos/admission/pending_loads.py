@@ -141,7 +141,7 @@ def changes_bytes(message: JournalEntry) -> int:
             size = sum(map(len, message.accept_registers + message.accept_keys + message.prepare_keys))
         return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
     if isinstance(message, Shortened):
-        return changes_bytes(message.request)
+        return changes_bytes(message.request) + message.omitted_bytes
     if isinstance(message, MapState):
         return len(message.map)
     if isinstance(message, Reserved):

@@ -82,8 +82,8 @@ class Rounds:
         self._vote = vote
         self._handoff = handoff
         self._short_accepts = short_accepts
-        self._lacked: set[bytes] = set()
-        """Keys whose next Accept is sent whole. A replica that lags by one step would otherwise lack every base."""
+        self._whole_until: dict[int, int] = {}
+        """By peer that has lacked a base: it gets whole batches until it has accepted one with a higher number (U1)."""
         self.outboxes: list[Outbox] = []
         """Proposals that wait for `flush`, oldest first."""
         self._filling: dict[tuple[ReplicaSet, int], Outbox] = {}
@@ -147,12 +147,13 @@ class Rounds:
             self._host.counters["proposed_steps"] += len(message.accept_keys)
             if outbox.evaluated:
                 self._result_cache.broadcast(outbox.group, outbox.evaluated)
-            shortened = self._short_accepts.shorten(message, self._lacked)
+            # While this node does not vote, its peers get ahead of the votes that it would use as bases.
+            shortened = self._short_accepts.shorten(message) if self.voting else None
             if shortened is not None:
                 batch.whole = message
             for node in outbox.group.nodes:
                 if node != context.node:
-                    context.send(node, message if shortened is None else shortened)
+                    context.send(node, message if shortened is None or node in self._whole_until else shortened)
             if batch.unconfirmed is None:
                 if self.voting and context.node in outbox.group.nodes:
                     self._vote(message)
@@ -190,6 +191,8 @@ class Rounds:
 
     def on_accepted(self, sender: int, message: Accepted) -> bool:
         """Count an acknowledgement. Returns False if the batch is unknown."""
+        if self._whole_until and message.number > self._whole_until.get(sender, message.number):
+            del self._whole_until[sender]
         batch = self.batches.get(message.number)
         if batch is None:
             return False
@@ -229,13 +232,15 @@ class Rounds:
                 batch.record_refusals(sender, message.exceptions)  # The full reply repeats them, perhaps too late.
 
     def on_lacks_base(self, sender: int, message: LacksBase) -> None:
-        """Send the whole batch. To the replica it is the original message, only later."""
+        """Send the whole batch. To the replica it is the original message, only later.
+
+        Each short batch that is in flight may lack a base from the ignored one, and be ignored in turn. That would
+        spread to all busy keys and never end, so the following batches are whole too.
+        """
+        self._whole_until[sender] = self._context.next_batch()
         batch = self.batches.get(message.number)
         if batch is None or batch.whole is None:
             return  # Hinted handoff repairs the replica, because it has not acknowledged the batch.
-        if len(self._lacked) > self._context.capacity.repairs:
-            self._lacked.clear()
-        self._lacked.update(batch.keys)
         if sender not in (batch.resent_at or ()):  # A retransmission is whole too.
             batch.resent(sender, self._context.now)
             self._context.send(sender, batch.whole)

@@ -1,5 +1,7 @@
 """A schedule for each rule of short Accepts (protocol.md section 11). Each fails with its mutants."""
 
+import random
+
 import pytest
 from harness.moves import KEY, MovingCluster, key_where
 from harness.rules import Rules
@@ -8,6 +10,8 @@ from paxoskv.core import features
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, CONDITION_FAILED, DELETE, EXPIRE, NEVER, OK, PUT, Operation
+from paxoskv.paxos import register as registers
+from paxoskv.paxos.admission.pending_loads import changes_bytes
 from paxoskv.paxos.messages import LacksBase, Proposals, Purged, Shortened, TakeOver
 from paxoskv.paxos.register import user_view
 from paxoskv.paxos.short_accepts import DamagedBase
@@ -120,21 +124,63 @@ def test_a_replica_that_lacks_the_base_gets_the_whole_register_without_a_timeout
     cluster.deliver(cluster.of(1, 3, Shortened)[0])
     assert cluster.of(3, 1, LacksBase)
     assert not cluster.nodes[3].disk.queued
+    assert cluster.engine(3).acceptor.conflicts == 0
     cluster.exchange(1, 3)
     assert operation.done
     assert value_at(cluster, 3, key) == VALUE + (missed or b"") + b"y"
 
 
-@catches("U1", "always one step behind", ROUNDS + "on_lacks_base", "self._lacked.update(batch.keys)", "pass")
-def test_the_step_after_a_missing_base_is_whole_so_that_a_lagging_replica_catches_up():
+@catches("U1", "any base", SHORT + "expand", ".accepted != base", ".accepted < base")
+def test_a_replica_that_is_ahead_of_the_base_does_not_take_its_own_vote_for_damage():
     cluster = with_value()
-    append(cluster, (1, 2), b"x")
-    cluster.submit(1, Operation(APPEND, KEY, b"y", deadline=cluster.now + 1))
-    cluster.exchange(1, 3)
-    for form in (Proposals, Shortened):
-        cluster.submit(1, Operation(APPEND, KEY, b"z", deadline=cluster.now + 1))
-        assert cluster.of(1, 3, form)
-        cluster.exchange(1, 3)
+    cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+    [packet] = cluster.of(1, 3, Shortened)
+    cluster.exchange(*ABC)
+    cluster.packets.append(packet)
+    cluster.deliver(packet)
+    assert cluster.of(3, 1, LacksBase)
+    assert cluster.engine(3).acceptor.conflicts == 0
+
+
+@catches("U1", "a storm", ROUNDS + "flush", " or node in self._whole_until", "", 10)
+@catches("U1", "whole for ever", ROUNDS + "on_accepted", "del self._whole_until[sender]", "pass", 10)
+@pytest.mark.parametrize("delay_steps", [10, 80])
+def test_one_lost_batch_costs_a_distant_replica_only_a_few_round_trips_of_whole_batches(delay_steps):
+    """Batches share keys, so each ignored one deprives later ones of a base. The longer delay outlasts the batches."""
+    keys, rng, delayed, forms = [b"%d" % number for number in range(12)], random.Random(1), [], []
+    cluster = with_value(*keys)
+    for step in range(8 * delay_steps):
+        cluster.submit(1, *[Operation(APPEND, key, b"x", deadline=cluster.now + 5) for key in rng.sample(keys, 3)])
+        sent = [each for each in cluster.packets if 3 in (each.source, each.target)]
+        cluster.exchange(1, 2)
+        if step >= 7 * delay_steps:
+            forms += [type(each.message) for each in sent]
+        delayed.append(sent if step else [])
+        for packet in delayed[step - delay_steps] if step >= delay_steps else ():
+            cluster.packets.append(packet)
+            cluster.deliver(packet)
+        while cluster.commit(3):
+            pass
+        cluster.tick(0.004)
+    assert forms.count(Shortened) == delay_steps
+    assert LacksBase not in forms
+
+
+@catches("U1", "unbounded work", "paxos.durability:Durability.is_row_full", "self._iteration_bytes >", "0 >")
+def test_a_backlog_of_short_accepts_expands_to_no_more_than_one_iteration_may_take():
+    cluster, backlog = with_value(capacity=Capacity(iteration_bytes=3 * len(VALUE))), []
+    for _ in range(10):
+        cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+        backlog += [each.message for each in cluster.of(1, 3, Shortened)]
+        cluster.exchange(1, 2)
+    cluster.engine(3).receive(1, backlog, cluster.now)
+    assert (len(backlog), value_at(cluster, 3)) == (10, VALUE + b"xxx")
+
+
+def test_a_short_accept_that_waits_for_its_base_counts_with_its_whole_size():
+    cluster = with_value()
+    cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+    assert changes_bytes(cluster.of(1, 3, Shortened)[0].message) > len(VALUE)
 
 
 def test_a_take_over_whose_base_the_peer_lacks_is_still_a_take_over_when_it_is_sent_whole():
@@ -322,6 +368,16 @@ def test_a_short_accept_whose_fields_disagree_is_malformed(field):
     message = cluster.of(1, 2, Shortened)[0].message
     assert paxos.CODEC.decode(paxos.CODEC.encode(message)) == message
     setattr(message, field, 7 if field == "epoch" else ())
+    with pytest.raises(ProtocolError):
+        paxos.CODEC.decode(paxos.CODEC.encode(message))
+
+
+@pytest.mark.parametrize("register", [b"\1", registers.beginning(0)])
+def test_a_base_for_a_malformed_register_or_one_without_a_value_is_refused(register):
+    cluster = with_value()
+    cluster.submit(1, Operation(APPEND, KEY, b"x", deadline=cluster.now + 1))
+    message = cluster.of(1, 2, Shortened)[0].message
+    message.request.accept_registers = (register,)
     with pytest.raises(ProtocolError):
         paxos.CODEC.decode(paxos.CODEC.encode(message))
 

@@ -235,7 +235,7 @@ def test_new_replicas_do_not_take_a_key_over_during_a_move():
 
 
 @catches(
-    "P1", "a joining peer", "paxos.acceptor_service:AcceptorService.on_proposals", "type(message) is TakeOver", "0"
+    "P1", "a joining peer", "paxos.acceptor_service:AcceptorService._may_vote", "type(message) is not TakeOver", "1"
 )
 def test_a_joining_peer_does_not_vote_for_a_take_over():
     cluster = owned_by(1)
