@@ -24,6 +24,7 @@ COMPILED = [
     "server/clients/connection.py",
     "server/clients/port.py",
     "server/clients/request_policy.py",
+    "server/clients/transactions.py",
     "server/connections.py",
     "server/context.py",
     "server/dispatcher.py",
@@ -37,7 +38,7 @@ COMPILED = [
     "server/redis",
     "storage/journal/journal.py",
     "storage/journal/writer.py",
-    "transactions/iteration.py",
+    "transactions",
     "wire/framing.py",
     "wire/net/pauses.py",
     "wire/paxos.py",
@@ -60,6 +61,7 @@ INTERPRETED = [
     "raft/messages.py",
     "server/redis/atomic/messages.py",
     "server/redis/atomic/process.py",
+    "transactions/notes.py",
     # mypyc would inline a 16,384-bit constant into C.
     "core/numbers.py",
     # mypyc does not support tuple assignment in class bodies.
@@ -67,7 +69,7 @@ INTERPRETED = [
     # Interpreted modules subclass these errors, and this protocol.
     "core/lost_votes.py",
     "server/redis/host.py",
-    # These run rarely, or spend their time in Lua or in the interpreted transaction layer.
+    # These run rarely, or spend their time in Lua or in the transaction layer.
     "core/describe.py",
     "paxos/describe.py",
     "paxos/reference.py",

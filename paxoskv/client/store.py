@@ -7,7 +7,7 @@ from paxoskv.client.answers import Answered
 from paxoskv.client.background import Background
 from paxoskv.client.calls import Hook
 from paxoskv.client.nodes.routing import Router
-from paxoskv.client.requests.first_attempt import Operands
+from paxoskv.client.requests.first_attempt import FirstAttempts, Operands
 from paxoskv.client.results import Entry
 from paxoskv.core.errors import PaxosKVError
 
@@ -73,6 +73,7 @@ class Owner(Store, Protocol):
     """The client, as seen by an object whose tasks it owns."""
 
     _router: Router
+    _first_attempts: FirstAttempts
     _background: Background
     _timeout: float
     _on_call: Hook | None

@@ -37,8 +37,11 @@ def build(
     def evaluate(states: Mapping[bytes, FoundKey], finish: Callable[[Outcome], None]) -> None:
         finish(_evaluate(request, states, wall_ms, value_bytes_max, shows_value))
 
-    # Rights follow from these fields. Copies of one request agree on them, but not on the hold.
-    shape = transaction.encode([(action.kind, action.key, action.condition is None) for action in actions])
+    digest = b""
+    if writes:  # Nothing is stored of a transaction that only reads.
+        # Rights follow from these fields. Copies of one request agree on them, but not on the hold.
+        shape = transaction.encode([(action.kind, action.key, action.condition is None) for action in actions])
+        digest = blake2b(shape, digest_size=_DIGEST_BYTES).digest()
     assert type(operation.argument) is bytes
     return Transaction(
         operation,
@@ -47,7 +50,7 @@ def build(
         evaluate,
         not writes,
         len(operation.argument),
-        blake2b(shape, digest_size=_DIGEST_BYTES).digest(),
+        digest,
         request.hold,
         request.begins_hold,
         request.holds_only_if_needed,

@@ -19,6 +19,13 @@ NEVER: Final = float("inf")
 _STALE_TIMERS_MAX: Final = 4096
 
 
+def _nothing() -> Routine[None]:
+    yield NEVER
+
+
+_ENDED: Final = _nothing()
+
+
 class Task:
     """A running routine."""
 
@@ -109,6 +116,7 @@ class Scheduler:
                 if task.is_ready:  # It was woken during its last step.
                     self.ready.remove(task)
                 task.is_ready, task.wake_at = True, NEVER  # An ended task is never queued again.
+                task.routine = _ENDED  # A compiled generator keeps its locals, which often refer to its task.
                 self.task_count -= 1
                 self.read_bytes -= task.read_bytes
             elif wake_at <= self.now:

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from paxoskv.client import answers, policy
 from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
+from paxoskv.client.nodes.key_window import KeyWindow
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.policy import READ, SCAN, TRANSACTION, WRITE, Limits, State
@@ -49,6 +50,24 @@ _TICK_S: Final = 0.001
 _VALUE_S: Final = 1.0
 _FORKED: Final = "the process has forked during the call, which only the parent continues"
 _NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
+
+
+def transaction_window(router: Router, request: TransactionRequest) -> KeyWindow | None:
+    """Return the window that a transaction must enter, if any."""
+    # A transaction with a hold skips the windows, because the calls in them may be waiting for that hold.
+    return None if request.has_hold or request.is_read else router.transaction_window
+
+
+def first_link(router: Router, request: Request, preferred: Link | None, now: float) -> Link | None:
+    """Return the link for the first attempt, if one can take it right now."""
+    link = preferred
+    # A read that holds its keys is routed like a write, because its commit must go to the same node.
+    if link is None and type(request) is TransactionRequest and (request.has_hold or not request.is_read):
+        link = router.pick_for_transaction(request.key, now)
+    if link is None or router.closed or not (link.usable and link.is_ready):
+        # Pages of scans are not batched, so nothing is gained by sending them to one node.
+        link = router.pick_ready(request.key, request.is_read, request.request_class != SCAN)
+    return link if link is not None and link.connection is not None and request.is_supported(link.connection) else None
 
 
 class RetryingRequest:
@@ -86,10 +105,7 @@ class RetryingRequest:
         self._deadline = 0.0
         self._is_read = request.is_read
         self._backoff = router.hedging.backoffs[request.request_class]
-        self._window = router.key_window
-        if type(request) is TransactionRequest:
-            # A transaction with a hold skips the windows, because the calls in them may be waiting for that hold.
-            self._window = None if request.has_hold else router.transaction_window
+        self._window = transaction_window(router, request) if type(request) is TransactionRequest else router.key_window
         self._first = b""
         """The first copy's operation id, if the write has one."""
         self._attempts: list[Attempt] = []
@@ -101,9 +117,15 @@ class RetryingRequest:
         if not self._waiter.done():
             self._waiter.set_result(None)
 
-    def adopt(self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float) -> Attempt:
-        """Continue a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
-        attempt = Attempt(self.wake, link, connection, sent_at, self._limits(link, self._timeout))
+    def adopt(
+        self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float, limit_s: float = 0.0
+    ) -> Attempt:
+        """Continue a first attempt that has failed or is overdue. `first` is its operation id, if it has one.
+
+        `limit_s` is the hedge delay from when it was sent. A failure since then may have raised the usual one.
+        """
+        limits = self._limits(link, self._timeout)
+        attempt = Attempt(self.wake, link, connection, sent_at, limits._replace(limit_s=limit_s) if limit_s else limits)
         attempt.identifier = identifier
         if identifier in connection.in_flight:
             connection.in_flight[identifier] = attempt.on_reply
@@ -174,14 +196,7 @@ class RetryingRequest:
 
     def _first_link(self, preferred: Link | None) -> Link | None:
         """Return the link for the first attempt, if one can take it right now."""
-        link, request = preferred, self._request
-        # A read that holds its keys is routed like a write, because its commit must go to the same node.
-        if link is None and type(request) is TransactionRequest and (request.has_hold or not request.is_read):
-            link = self._router.pick_for_transaction(request.key, self._loop.time())
-        if link is None or self._router.closed or not (link.usable and link.is_ready):
-            # Pages of scans are not batched, so nothing is gained by sending them to one node.
-            is_batched = self._request.request_class != SCAN
-            link = self._router.pick_ready(self._request.key, self._is_read, is_batched)
+        link = first_link(self._router, self._request, preferred, self._loop.time())
         return link if link is not None and self._can_carry(link) else None
 
     def _send(self, link: Link, now: float) -> None:

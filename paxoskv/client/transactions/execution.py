@@ -12,7 +12,7 @@ from paxoskv.client.calls import Report
 from paxoskv.client.fence import Fence
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.requests.kinds import TransactionRequest
-from paxoskv.client.requests.retry import RetryingRequest
+from paxoskv.client.requests.retry import Reply, RetryingRequest
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
 from paxoskv.core import errors, features, operations, transaction
@@ -183,17 +183,30 @@ async def _send(
     carried = TransactionRequest(request)
     if request.begins_hold:
         carried.on_late_reply = functools.partial(_release_unused_hold, request)
-    call = RetryingRequest(client._router, loop, carried, timeout)
     with Report(client._on_call, "transaction", carried.key) as report:
-        report.request = call
-        status, encoded, *_ = await call.run(link)
-        assert call.answered_by is not None
+        waiter: asyncio.Future[Reply | RetryingRequest] = loop.create_future()
+        outcome: Reply | RetryingRequest
+        if (attempt := client._first_attempts.send_transaction(carried, link, timeout, waiter)) is None:
+            report.request = outcome = RetryingRequest(client._router, loop, carried, timeout)
+        else:
+            report.request, link = attempt, attempt.lane.link
+            try:
+                outcome = await waiter
+            except BaseException:
+                attempt.abandon()
+                raise
+        if isinstance(outcome, RetryingRequest):
+            call = outcome
+            outcome = await call.run(link)
+            link = call.answered_by
+        assert link is not None
+        status, encoded = outcome[:2]
         if (answer := decode_answer(request, status, encoded)) is None:
             kind = ProtocolError if carried.is_read else OutcomeUnknown
-            raise kind(f"{call.answered_by.address} sent a malformed answer to the transaction")
+            raise kind(f"{link.address} sent a malformed answer to the transaction")
         if answer.failed is not None:
             raise _error_of(status, answer.failed, request.actions[answer.failed], answer.results[0])
-    return answer, call.answered_by
+    return answer, link
 
 
 def decode_answer(request: Request, status: int, encoded: bytes) -> Answer | None:

@@ -28,13 +28,20 @@ def intercepted(handle):
     """Call `handle(request, retry, send, deliver)` in place of sending a transaction. `send` takes a callback."""
     submit = Connection.submit
 
-    def intercept(self, kind, key, argument, condition, timeout_ms, deliver, *rest, **named):
+    def intercept(self, kind, key, argument, condition, timeout_ms, original, *rest, **named):
         def send(callback):
             return submit(self, kind, key, argument, condition, timeout_ms, callback, *rest, **named)
 
+        def deliver(*reply):
+            if (callback := self.in_flight.pop(identifier, None)) is not None:
+                callback(*reply)
+
         if kind != operations.TRANSACTION:
-            return send(deliver)
-        return handle(transaction.decode_request(argument), named["retry"], send, deliver) or self.next_id()
+            return send(original)
+        identifier = self.next_id()
+        self.in_flight[identifier] = original  # The client's timer looks for overdue first attempts here.
+        handle(transaction.decode_request(argument), named["retry"], send, deliver)
+        return identifier
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Connection, "submit", intercept)

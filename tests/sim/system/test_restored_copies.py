@@ -28,13 +28,19 @@ async def restore(stage, kv, path):
         await caller.get("n")
         [ids] = caller._ids
     ids._serial = 1
-    return lambda: kv.atomic().incr("n").incr("other").commit() if path == "transaction" else caller.incr("n")
+    if path.endswith("transaction"):
+        # A large transaction starts as a RetryingRequest.
+        return lambda: kv.atomic().incr("n").put("other", bytes(5000 if "large" in path else 1)).commit()
+    return lambda: caller.incr("n")
 
 
 @catches("R1", "lane_keeps_counter", LANE + "__init__", "self._ids.renew()", "pass", "paxos", "key")
 @catches("R1", "borrower_keeps_counter", LANE + "__init__", "self._ids.renew()", "pass", "paxos", "lent")
-@catches("R1", "request_keeps_counter", REQUEST + "_next_copy", "write_ids.renew()", "pass", "paxos", "transaction")
-@pytest.mark.parametrize("path", ["key", "lent", "transaction"])
+@catches("R1", "transaction_keeps_counter", LANE + "__init__", "self._ids.renew()", "pass", "paxos", "transaction")
+@catches(
+    "R1", "request_keeps_counter", REQUEST + "_next_copy", "write_ids.renew()", "pass", "paxos", "large transaction"
+)
+@pytest.mark.parametrize("path", ["key", "lent", "transaction", "large transaction"])
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_each_copys_writes_count_before_and_after_it_notices_its_dead_connections(mode, path):
     async def script(stage, kv):
