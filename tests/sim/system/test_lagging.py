@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from harness.mutants import Mutant, planted
 
+from paxoskv.paxos.maintain.catch_up import CatchUp
 from paxoskv.paxos.records import Record
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
@@ -276,6 +277,90 @@ def test_a_replica_lags_after_a_partition_that_no_other_node_remembers():
     lose_all_witnesses()
 
 
+@pytest.mark.parametrize("seconds", [3, 10, 60])
+@pytest.mark.parametrize("paused", [(3,), (1, 2, 3)])
+def test_a_pause_whose_missed_writes_are_handed_off_starts_no_comparison(paused, seconds, monkeypatch):
+    async def script(stage, kv):
+        await kv.put_many((key, "old") for key in KEYS)
+        await asyncio.sleep(2)
+        monkeypatch.setattr(CatchUp, "_begin_pass", lambda self: passes.append(self))
+        with contextlib.ExitStack() as stack:
+            for node in paused:
+                stack.enter_context(stage.paused(node))
+            await asyncio.sleep(seconds - 0.5)
+            if 1 not in paused:
+                await write(stage, 1)
+            await asyncio.sleep(3)
+            count_missing = note_writes(stage, 3)
+        await watch_return(stage, 3, count_missing, within_s=3)
+        await asyncio.sleep(DETECTION_S)
+
+    passes = []
+    run(script)
+    assert not passes
+
+
+def lose_witnesses_during_pause():
+    async def script(stage, kv):
+        await kv.put_many((key, "old") for key in KEYS)
+        await asyncio.sleep(2)
+        with stage.paused(3):
+            with stage.cut_link(1, 3):
+                await write(stage, 1)
+                count_missing = note_writes(stage, 3)
+                stage.forget_connections(3, 1)  # Otherwise the writes could still arrive from the kernels' buffers.
+                stage.server(1).kill()  # It has had no time to report its debts.
+            stage.server(1).start()
+            await asyncio.sleep(2.5)  # Anti-entropy begins only later.
+        assert count_missing()
+        await watch_return(stage, 3, count_missing)
+
+    run(script)
+
+
+def test_a_replica_compares_its_keys_if_a_peer_has_restarted_during_its_pause():
+    lose_witnesses_during_pause()
+
+
+def lose_witness_that_was_down():
+    async def script(stage, kv):
+        await kv.put_many((key, "old") for key in KEYS)
+        stage.server(1).kill()
+        await asyncio.sleep(15)
+        with stage.paused(3):
+            stage.server(1).start()
+            await asyncio.sleep(20)
+            await write(stage, 1)
+            count_missing = note_writes(stage, 3)
+            with stage.killed(1):
+                pass
+            await asyncio.sleep(20)
+        assert count_missing()
+        await watch_return(stage, 3, count_missing)
+
+    run(script)
+
+
+def test_a_replica_compares_its_keys_if_a_peer_was_down_before_its_pause():
+    lose_witness_that_was_down()
+
+
+def overflow_as_pause_begins():
+    async def script(stage, kv):
+        await kv.put_many((key, "old") for key in KEYS)
+        await asyncio.sleep(2)
+        with stage.paused(3):
+            engine_of(stage, 1).handoff._count_dropped(3)
+            await asyncio.sleep(10)
+            assert stage.server(1).node.context.vitals.abandoned == (3,), "resumes without the writes"
+
+    run(script)
+
+
+def test_a_peer_reports_abandoned_repairs_until_a_paused_replica_can_hear_it():
+    overflow_as_pause_begins()
+
+
 @contextlib.asynccontextmanager
 async def steady_writes(stage, node, clients=4):
     async def keep_writing(kv, client):
@@ -377,6 +462,18 @@ MUTANTS = {
     ),
     Mutant("a dead node's debts are forgotten", RULE, LAG + "PaxosLag._follow_peers", "not in (own, node)", "< 0"): (
         lambda: lose_coordinator(5)
+    ),
+    Mutant("a pause is forgotten", RULE, LAG + "PaxosLag._follow_peers", " or node in self._unconfirmed", ""): (
+        lose_witnesses_during_pause
+    ),
+    Mutant("ok before the peers are heard", RULE, LAG + "PaxosLag.update", "elif self._unconfirmed", "elif False"): (
+        lose_witnesses_during_pause
+    ),
+    Mutant(
+        "an absent peer stays absent", RULE, LAG + "PaxosLag.update", "issuperset(context.cluster_map.ids)", "copy()"
+    ): (lose_witness_that_was_down),
+    Mutant("a paused node counts as told", RULE, LAG + "PaxosLag.sample", " and not link.is_overdue", ""): (
+        overflow_as_pause_begins
     ),
 }
 
