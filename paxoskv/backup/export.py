@@ -21,7 +21,8 @@ from msgspec.structs import replace
 from paxoskv.backup import file, versions
 from paxoskv.backup.catch_up import CatchUp
 from paxoskv.backup.changes import Changes, temporary_changes
-from paxoskv.backup.pages import Page, read_checked_page, read_decided_page, read_page
+from paxoskv.backup.pages import find_splits, read_checked_page, read_page
+from paxoskv.backup.read_ahead import ReadAhead
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.backup.users import read_users
 from paxoskv.client.client import Client
@@ -29,7 +30,6 @@ from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, NotReached
-from paxoskv.core.scan import UNBOUNDED
 from paxoskv.wire import backup as wire
 
 T = TypeVar("T")
@@ -94,31 +94,17 @@ async def _copy_keys(
 ) -> tuple[int, bool]:
     """Scan into the file. Return the highest version bound of the pages, and whether every page had one."""
     highest, is_complete = 0, True
-    read = partial(read_decided_page, kv)
-    if not catch_up.is_tracking:
-        read = partial(read_checked_page, kv) if source.checks_index else partial(read_page, kv)
-    reading = asyncio.create_task(_read_bounded_page(read, None))
-    try:
-        while True:
-            entries, cursor, bound = await reading
+    if catch_up.is_tracking or source.checks_index:
+        read = partial(read_checked_page, kv, awaits_decisions=catch_up.is_tracking)
+        scan = ReadAhead(read, partial(find_splits, kv))
+    else:
+        scan = ReadAhead(lambda cursor, _: read_page(kv, cursor), None)
+    async with contextlib.aclosing(scan.pages(catch_up.poll)) as pages:
+        async for entries, _, bound in pages:
             highest, is_complete = max(highest, bound or 0), is_complete and bound is not None
-            if cursor is not None:
-                await catch_up.poll()
-                reading = asyncio.create_task(_read_bounded_page(read, cursor))
-                await asyncio.sleep(0)  # Send the request, so that the nodes work while this page is written.
             writer.add(entries)
             report(f"saved {writer.keys:,} keys")
-            if cursor is None:
-                return highest, is_complete
-    finally:
-        reading.cancel()
-
-
-async def _read_bounded_page(read: Callable[[bytes | None], Awaitable[Page]], cursor: bytes | None) -> Page:
-    while True:
-        entries, following, bound = await read(cursor)
-        if bound != UNBOUNDED:
-            return entries, following, bound
+    return highest, is_complete
 
 
 async def _copy_with_changes(

@@ -1,6 +1,8 @@
 """The reads of a backup. They return expiry times, wait for a slow link, and are repeated after transient errors."""
 
+from bisect import bisect_left
 from functools import partial
+from operator import itemgetter
 
 from paxoskv.backup.transfers import transfer_with_retries
 from paxoskv.client.client import Client
@@ -24,18 +26,26 @@ async def read_page(kv: Client, cursor: bytes | None, prefix: bytes = b"") -> Pa
     return entries, following, int.from_bytes(bound, "big") if bound else None
 
 
-async def read_decided_page(kv: Client, start: bytes | None) -> Page:
-    """Like `read_page`, but wait for undecided transactions (X19). The cursors are keys. Older nodes refuse it."""
-    return await read_checked_page(kv, start, awaits_decisions=True)
+async def read_checked_page(kv: Client, start: bytes | None, end: bytes | None, awaits_decisions: bool) -> Page:
+    """Like `read_page`, for a range. The cursors are keys. Nodes without transactions refuse it.
 
-
-async def read_checked_page(kv: Client, start: bytes | None, awaits_decisions: bool = False) -> Page:
-    """Read a page for which the node verifies its index, if `Source.checks_index` says so. The cursors are keys."""
-    request = wire.ReadPage(start or b"", node_timeout_ms(kv._timeout), awaits_decisions)
+    The node waits for undecided transactions (X19) if `awaits_decisions` is set. It verifies its index if
+    `Source.checks_index` says so.
+    """
+    request = wire.ReadPage(start or b"", node_timeout_ms(kv._timeout), awaits_decisions, end)
     page = await transfer_with_retries(
         kv, lambda seconds: call(kv, wire.READ_PAGE, request, wire.Page, timeout=seconds), kv._timeout
     )
-    return page.entries, page.following, page.version_bound
+    entries, following = page.entries, page.following
+    if end is not None:  # Releases up to 0.4.0 ignore it.
+        del entries[bisect_left(entries, end, key=itemgetter(0)) :]
+        following = following if following is not None and following < end else None
+    return entries, following, page.version_bound
+
+
+async def find_splits(kv: Client, after: bytes) -> list[bytes]:
+    """Return keys that are a few pages apart, from any node's index. Releases up to 0.4.0 refuse it."""
+    return await call(kv, wire.FIND_SPLITS, after, list[bytes])
 
 
 async def read_decided_keys(kv: Client, node: int, keys: list[bytes]) -> list[wire.KeyValue]:

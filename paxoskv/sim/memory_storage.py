@@ -255,6 +255,10 @@ class MemoryStorage:
         await self._until(lambda: not self._stalled)
         yield sorted(self._alive().records)
 
+    async def sample_keys(self, after: bytes, step: int, count: int) -> list[bytes]:
+        await self._until(lambda: not self._stalled)
+        return sorted(key for key in self._alive().records if key > after)[step - 1 :: step][:count]
+
     async def scan(
         self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:

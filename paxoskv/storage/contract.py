@@ -84,7 +84,7 @@ class Storage(Protocol):
         """Read records while the event loop waits. Return None if that fails or would take longer than `seconds`.
 
         The result omits absent keys, long records, and keys beyond the first few hundred. Use `load` for those,
-        and after None: it also reports corruption.
+        and after None: it also reports corruption, and takes over what a late read has found.
         """
         ...
 
@@ -94,6 +94,13 @@ class Storage(Protocol):
         Raises StorageError on corruption.
         """
         yield []
+
+    async def sample_keys(self, after: bytes, step: int, count: int) -> list[bytes]:
+        """Return every `step`th key above `after`, at most `count` of them.
+
+        They are only hints. Damage may make them wrong or unsorted, and a StorageError proves none.
+        """
+        ...
 
     async def scan(
         self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False

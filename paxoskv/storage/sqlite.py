@@ -313,6 +313,9 @@ class SqliteStorage:
     def list_keys(self) -> AsyncIterator[list[bytes]]:
         return self._scanner.list_keys()
 
+    async def sample_keys(self, after: bytes, step: int, count: int) -> list[bytes]:
+        return await self._scanner.sample_keys(after, step, count)
+
     async def scan(
         self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
@@ -325,7 +328,10 @@ class SqliteStorage:
         await self._scrub.verify_index()
 
     async def write_records(self, records: Sequence[Saved]) -> None:
-        await self._records.write(records)
+        try:
+            await self._records.write(records)
+        finally:
+            self._reader.forget_late_read()
 
     async def read_key_filter(self) -> bytes | None:
         return await self._filter.read()

@@ -14,6 +14,7 @@ HAS_TRANSACTIONS: Final = "backup.has-transactions"
 OPEN_REPORT: Final = "backup.open-report"
 TAKE_REPORT: Final = "backup.take-report"
 CLOSE_REPORT: Final = "backup.close-report"
+FIND_SPLITS: Final = "backup.find-splits"
 READ_PAGE: Final = "backup.read-page"
 READ_KEYS: Final = "backup.read-keys"
 READ_USERS: Final = "backup.users"
@@ -114,6 +115,8 @@ class ReadPage(Struct, frozen=True):
     start: bytes
     timeout_ms: _TimeoutMs
     awaits_decisions: bool = True
+    end: bytes | None = None
+    """The key before which the page must end. Releases up to 0.4.0 ignore it."""
 
 
 class Page(Struct, frozen=True):

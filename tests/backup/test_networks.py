@@ -136,17 +136,17 @@ def test_a_backup_without_reports_receives_each_value_once_over_a_thin_link(tmp_
 
 
 def test_a_backup_reads_the_keys_of_a_transaction_again_over_a_thin_link(tmp_path, monkeypatch):
-    values, read = large_values(2, 500_000), export.read_decided_page
+    values, read = large_values(2, 500_000), export.read_checked_page
 
     async def script(stage, kv):
-        async def read_then_commit(*arguments):
-            page = await read(*arguments)
+        async def read_then_commit(*arguments, **options):
+            page = await read(*arguments, **options)
             await stage.remote(
                 lambda other: other.atomic().put("000", values[b"000"]).put("001", values[b"001"]).commit()
             )
             return page
 
-        monkeypatch.setattr(export, "read_decided_page", read_then_commit)
+        monkeypatch.setattr(export, "read_checked_page", read_then_commit)
         stage.limit_bandwidth(1e6)
         await export.export(kv, tmp_path / "backup", print, on_doubt=pytest.fail)
         assert stage.received_bytes() < 1_100_000

@@ -48,15 +48,15 @@ class Backup:
         self._after_page(action, lambda entries, following: following is None)
 
     def _after_page(self, action, is_due):
-        read, actions = export.read_decided_page, [action]
+        read, actions = export.read_checked_page, [action]
 
-        async def read_then_act(kv, start):
-            page = await read(kv, start)
+        async def read_then_act(*arguments, **options):
+            page = await read(*arguments, **options)
             if actions and is_due(*page[:2]):
                 await actions.pop()()
             return page
 
-        self.patch(export, "read_decided_page", read_then_act)
+        self.patch(export, "read_checked_page", read_then_act)
 
     def between_rereads(self, action):
         """Act after FIRST has been read again, and before LAST is."""

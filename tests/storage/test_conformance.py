@@ -331,6 +331,14 @@ async def test_a_blocking_load_gives_up_on_a_hung_disk(kit: Any) -> None:
     assert storage.load_within([b"k"], 60.0) == {b"k": b"w"}
 
 
+async def test_sampled_keys_are_evenly_spaced(kit: Any) -> None:
+    storage = await kit.open()
+    await storage.write_records([(bytes([number]), b"v") for number in range(1, 11)])
+    assert await storage.sample_keys(b"\1", 3, 2) == [b"\4", b"\7"]
+    assert await storage.sample_keys(b"", 4, 5) == [b"\4", b"\x08"]
+    assert await storage.sample_keys(b"\x08", 3, 5) == []
+
+
 async def test_records_are_counted_through_overwrites_and_deletes(kit: Any) -> None:
     storage = await kit.open()
     for records, count in (

@@ -1,12 +1,15 @@
 """Serves `paxoskv backup`. `backup.export` is the other side."""
 
 import asyncio
+from typing import Final
 
 from paxoskv.core import errors, features
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import UNBOUNDED, ScanOperation, after, size_of_items
+from paxoskv.core.slots import SLOTS
+from paxoskv.core.system_keys import is_system_key
 from paxoskv.server.admin.index_check import IndexCheck
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.stored_versions import read_versions
@@ -22,6 +25,10 @@ from paxoskv.server.peers.peers import Peers
 from paxoskv.server.refusals import error_of
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import backup as wire
+
+# The keys between two splits, which fill a few pages if their values are small, and the splits in one answer.
+_SPLIT_KEYS: Final = 6000
+_SPLITS_MAX: Final = 16
 
 
 class BackupCalls:
@@ -58,6 +65,7 @@ class BackupCalls:
         calls.register(wire.OPEN_REPORT, type(None), self._open_report, Access.USER)
         calls.register(wire.TAKE_REPORT, wire.TakeReport, self._take_report, Access.USER)
         calls.register(wire.CLOSE_REPORT, int, self._close_report, Access.USER)
+        calls.register(wire.FIND_SPLITS, bytes, self._find_splits, Access.USER)
         calls.register(wire.READ_PAGE, wire.ReadPage, self._read_page, Access.USER)
         calls.register(wire.READ_KEYS, wire.ReadKeys, self._read_keys, Access.USER)
 
@@ -119,13 +127,22 @@ class BackupCalls:
         removed = tuple(sorted(peers.links.keys() - set(current.ids)))
         return wire.PeerView(current.epoch, current.ids, removed, peers.removed_handshakes)
 
+    async def _find_splits(self, caller: Session, start: bytes) -> list[bytes]:
+        """Return stored keys above `start`, so that the command can read the ranges between them concurrently."""
+        _check_reads_all(caller)
+        # A node of a sharded cluster stores only its share of the keys in each range.
+        share = self._context.cluster_map.share(self._context.id)
+        keys = await self._storage.sample_keys(start, max(_SPLIT_KEYS * share // SLOTS, 1), _SPLITS_MAX)
+        return [key for key in keys if len(key) <= self._dispatcher.key_bytes_max and not is_system_key(key)]
+
     # Reads that wait for undecided transactions (X19).
 
     async def _read_page(self, caller: Session, request: wire.ReadPage) -> wire.Page:
         _check_reads_all(caller)
-        if len(request.start) > max(self._dispatcher.key_bytes_max + 1, len(AFTER_SYSTEM_KEYS)):
-            raise errors.BadRequest("the start of the page is longer than any key")
-        page = ScanOperation(request.start, None, deadline=self._context.now() + request.timeout_ms / 1000)
+        longest = max(self._dispatcher.key_bytes_max + 1, len(AFTER_SYSTEM_KEYS))
+        if max(len(request.start), len(request.end or b"")) > longest:
+            raise errors.BadRequest("the start or end of the page is longer than any key")
+        page = ScanOperation(request.start, request.end, deadline=self._context.now() + request.timeout_ms / 1000)
         page.awaits_decisions = request.awaits_decisions
         answered = self._expect_result(page)
         self._dispatcher.scan(page, caller)

@@ -277,6 +277,11 @@ class _TimedStorage(MemoryStorage):
                 await self._wait(READS)
                 yield keys[start : start + self.drive.page_rows]
 
+    async def sample_keys(self, after: bytes, step: int, count: int) -> list[bytes]:
+        await self._wait(READS)
+        # Simulated stores are small, and so are their pages.
+        return await super().sample_keys(after, min(step, 3 * self.drive.page_rows), count)
+
     async def scan(
         self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:

@@ -123,25 +123,24 @@ class Connection:
         self._async._tx.put_nowait((None, run))
         return future
 
-    def call_within(self, function: Callable[[], T], seconds: float) -> T | None:
-        """Run a query's function and block until it ends, but at most for `seconds`. None if it is late or fails.
+    def call_within(self, function: Callable[[], None], seconds: float) -> bool:
+        """Run a query's function and block until it ends, but at most for `seconds`. Returns whether it has ended.
 
         The query runs on the connection's thread, because a read from a hung disk cannot be interrupted.
         """
         finished = threading.Lock()
         finished.acquire()
-        results: list[T] = []
 
         def query() -> None:
             try:
-                results.append(function())
+                function()
             finally:
                 self.is_late = False
                 finished.release()
 
         self.is_late = True
         self._async._tx.put_nowait((None, partial(self._behind_gate, query)))
-        return results[0] if finished.acquire(timeout=seconds) and results else None
+        return finished.acquire(timeout=seconds)
 
     async def close(self) -> None:
         """Close the connection and stop its thread."""

@@ -65,15 +65,18 @@ class RecordReader:
         self._listing = Listing(self.read)
         self._key_bytes = 1
         """Mean length of the keys on the last page."""
+        self._late: list[lookup.Found] | None = None
+        """Set if `load_within` has timed out. The list gets the query's result, which the next `load` takes over."""
 
     async def confirm(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Run a `load` or `scan`, and read again before reporting damage."""
         return await rereading.confirm(self._path, self._connections, attempt)
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        found: dict[bytes, bytes | None] = {}
-        size = 0
-        for chunk in _chunks(list(dict.fromkeys(keys))):
+        known = {} if self._late is None else await self._take_late_read()
+        found: dict[bytes, bytes | None] = {key: known[key] for key in keys if key in known} if known else {}
+        size = sum(map(len, filter(None, found.values())))
+        for chunk in _chunks([key for key in dict.fromkeys(keys) if key not in found]):
             if size > LOAD_BYTES_MAX or len(found) >= LOAD_ROWS_MAX:
                 break
             size += await self._load_chunk(chunk, size, found)
@@ -87,11 +90,24 @@ class RecordReader:
         # This needs no `lock`. The event loop cannot start a WAL restart while it waits here, and a read that begins
         # after the preceding checkpoint does not use the WAL. Only a late read can postpone a restart.
         chunk = list(dict.fromkeys(next(_chunks(keys))))
-        rows = self.connection.call_within(partial(self._lookup.find, chunk), seconds)
+        results: list[lookup.Found] = []
+        is_done = self.connection.call_within(lambda: results.append(self._lookup.find(chunk)), seconds)
+        self._late = None if is_done else results
         try:
-            return None if rows is None else self._verify_lookup(rows)[0]
+            return self._verify_lookup(results[0])[0] if is_done and results else None
         except StorageError:
             return None  # `load` reports it.
+
+    def forget_late_read(self) -> None:
+        """Drop the result of a `load_within` that has timed out, because a write may have outdated it."""
+        self._late = None
+
+    async def _take_late_read(self) -> dict[bytes, bytes]:
+        """Return the short records that the late query finds. No write has ended since that query began."""
+        results, self._late = self._late, None
+        if self.connection.is_late:
+            await self._call(lambda: None)  # The connection runs its functions in order.
+        return self._verify_lookup(results[0])[0] if results else {}
 
     def _verify_lookup(self, rows: lookup.Found) -> tuple[dict[bytes, bytes], set[bytes]]:
         """Return the short records in the result of a lookup, and the keys of the long ones."""
@@ -192,6 +208,13 @@ class RecordReader:
                 # Keys out of order mean a corrupt index, which may have skipped others.
                 raise self._damaged(key)
             after = key
+        return keys
+
+    async def sample_keys(self, after: bytes, step: int, count: int) -> list[bytes]:
+        keys: list[bytes] = []
+        query = "SELECT CAST(key AS BLOB) FROM records WHERE key > ? ORDER BY key LIMIT 1 OFFSET ?"
+        while len(keys) < count and (rows := await self.read(query, (after, step - 1))):
+            keys.append(after := rows[0][0] or b"")
         return keys
 
     def _rows_for_keys(self, most: int) -> int:

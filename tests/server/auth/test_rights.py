@@ -48,6 +48,7 @@ NON_ADMIN_CALLS = {
     "backup.open-report",
     "backup.take-report",
     "backup.close-report",
+    "backup.find-splits",
     "backup.read-page",
     "backup.read-keys",
     "watch",

@@ -80,6 +80,28 @@ async def test_a_failed_share_fails_the_lookup_once_the_others_have_ended(cold):
         await cold.load(KEYS)
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_load_takes_over_the_records_of_a_late_read(cold, monkeypatch, has_ended):
+    select, selected = lookup._select, []
+    monkeypatch.setattr(lookup, "_select", lambda database, keys: selected.extend({*keys}) or select(database, keys))
+    with hung(cold._reader.connection):
+        assert cold.load_within(KEYS[:60], 0.001) is None
+        load = asyncio.ensure_future(cold.load(KEYS)) if not has_ended else None
+        await asyncio.sleep(0)
+    await cold._reader.connection.call(lambda: None)
+    assert await (load or cold.load(KEYS)) == RECORDS
+    assert sorted(selected) == KEYS
+
+
+async def test_a_write_outdates_a_late_read(cold):
+    with hung(cold._reader.connection):
+        assert cold.load_within(KEYS, 0.001) is None
+    await cold._reader.connection.call(lambda: None)
+    changes = {KEYS[0]: b"new", KEYS[1]: None}
+    await cold.write_records(list(changes.items()))
+    assert await cold.load(KEYS) == RECORDS | changes
+
+
 async def test_closing_lets_a_cancelled_lookup_end(cold, sqlite_kit):
     with hung(cold._reader.connection):
         load = asyncio.create_task(cold.load(KEYS))
