@@ -1,68 +1,178 @@
-"""A store of 500,000 keys against one of 5 million, on three Paxos nodes with the default cache. Linux only.
+"""A store of 5 million keys on three Paxos nodes with the default cache, beside etcd. Linux only, and as root.
 
-It takes about 20 minutes and 4 GB of disk.
+Each system is measured with its database files in the page cache (warm), and just after they were evicted (cold).
+Every sample begins on a quiet machine. It takes about 25 minutes, 10 GB of memory and 12 GB of disk.
 """
 
+import asyncio
+import base64
 import contextlib
+import json
 import re
 import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+import urllib.request
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
-from bench.measuring import Figures, command, interleave, show
+import paxoskv.sync
+from bench import page_cache
+from bench.measuring import Figures, command, interleave, median_ratio, show
+from comparison.systems.etcd import Etcd
 from comparison.systems.paxoskv import CompiledLeaderless
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless
-from paxoskv.tools.compare.system import Layout, node_folders
+from paxoskv.tools.compare.system import Layout, System, node_folders
 
 _MB: Final = 1e6
 _LARGE_KEYS: Final = 5_000_000
+_LOAD: Final = Load(256, 5.0, driver="client", timeout_s=30.0)
+_FILL_KEYS: Final = 5000
+_ETCD_FILL_KEYS: Final = 128  # The most that one of its transactions takes by default.
+# A checkpoint keeps a node busy. Its search for expired keys and its comparison of replicas use about a tenth.
+_QUIET_CORES: Final = 0.25
+_WAIT_S_MAX: Final = 900.0
+
+Sample = dict[str, float]
 
 
-@contextlib.contextmanager
-def _running(cluster: Leaderless, activity: str) -> Iterator[None]:
-    """Keep the cluster paused outside this block, so that its background work does not slow the other."""
-    print(f"{cluster.folder(1).parent.name} keys: {activity}", file=sys.stderr)
-    for number in cluster.numbers():
-        cluster.resume(number)
-    for number in cluster.numbers():
-        cluster.wait_ready(number)
-    yield
-    for number in cluster.numbers():
-        cluster.pause(number)
+def _say(text: str) -> None:
+    print(text, file=sys.stderr)
 
 
-def _sample(cluster: Leaderless, load: Load) -> dict[str, float]:
-    found = {}
-    with _running(cluster, "measuring"):
-        for each in (load, replace(load, read_ratio=1.0)):
-            # A repeated seed would find its keys in the cache.
-            result = cluster.drive(replace(each, seed=time.time_ns()))
-            if result["errors"]:
-                raise RuntimeError(f"calls failed: {result['errors']}")
-            found |= {f"{each.mix} per s": result["ops_per_s"], f"p99 of {each.mix}, ms": result["p99_ms"]}
+def _statuses(cluster: Leaderless) -> list[dict[str, Any]]:
+    endpoints = cluster.endpoints(cluster.numbers())
+    found: list[dict[str, Any]] = json.loads(
+        processes.output([*cluster.program, "status", "--json", "--endpoints", endpoints])
+    )
     return found
 
 
-def _footprint(cluster: Leaderless) -> dict[str, float]:
-    statuses = "".join(Path(f"/proc/{node.process.pid}/status").read_text() for node in cluster.nodes.values())
+def _pairs(numbers: range) -> list[tuple[bytes, bytes]]:
+    """Return keys as the load processes name them, with values."""
+    return [(b"%b%d" % (_LOAD.prefix.encode(), number), bytes(_LOAD.value_size)) for number in numbers]
+
+
+def _split(numbers: range, size: int) -> list[range]:
+    return [numbers[start : start + size] for start in range(0, len(numbers), size)]
+
+
+async def _fill(cluster: Leaderless, numbers: range) -> None:
+    async with paxoskv.connect(cluster.endpoints(cluster.numbers()), timeout=60) as kv:
+        for part in _split(numbers, _FILL_KEYS):
+            await kv.put_many(_pairs(part))
+
+
+def _fill_etcd(etcd: Etcd, numbers: range) -> None:
+    url = f"http://{etcd.endpoints([etcd.require_leader() or 1])}/v3/kv/txn"
+
+    def commit(part: range) -> None:
+        encoded = [[base64.b64encode(each).decode() for each in pair] for pair in _pairs(part)]
+        puts = [{"requestPut": {"key": key, "value": value}} for key, value in encoded]
+        urllib.request.urlopen(url, json.dumps({"success": puts}).encode(), timeout=60).close()
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(commit, _split(numbers, _ETCD_FILL_KEYS)))
+
+
+def _wait_until_quiet(system: System) -> None:
+    """Wait until no node is saving or comparing keys."""
+    deadline = time.monotonic() + _WAIT_S_MAX
+    while time.monotonic() < deadline:
+        before = system.usage()
+        time.sleep(1.0)
+        if all(end.cpu_s - start.cpu_s < _QUIET_CORES for start, end in zip(before, system.usage(), strict=True)) and (
+            not isinstance(system, Leaderless) or not any(each["lagging_followers"] for each in _statuses(system))
+        ):
+            return
+    raise RuntimeError(f"{system.title} has not become quiet")
+
+
+@contextlib.contextmanager
+def _paused(cluster: Leaderless) -> Iterator[None]:
+    """Keep the cluster's background work from slowing etcd. A pause without missed writes starts no catching up."""
+    for number in cluster.numbers():
+        cluster.pause(number)
+    yield
+    for number in cluster.numbers():
+        cluster.resume(number)
+
+
+def _set_cache(system: System, is_warm: bool) -> None:
+    root = system.folder(1).parent
+    files = [*root.rglob("paxoskv.db"), *root.rglob("snap/db")]
+    if is_warm:
+        page_cache.load(files)
+    else:
+        page_cache.evict(files, [node.process.pid for node in system.nodes.values()])
+
+
+def _checkpoint_cycle_s(cluster: Leaderless, load: Load) -> float:
+    """Return the time from the end of one checkpoint to the end of the next, under a steady load of writes."""
+    _wait_until_quiet(cluster)
+    _set_cache(cluster, is_warm=True)
+    running, ends = cluster.start_load(replace(load, seconds=_WAIT_S_MAX, seed=time.time_ns())), list[float]()
+    try:
+        running.wait_measuring()
+        with paxoskv.sync.connect(cluster.endpoints([1])) as kv:
+            journal_bytes = 0
+            while len(ends) < 2:
+                if running.process.poll() is not None:
+                    raise RuntimeError("the load has ended before its second checkpoint")
+                time.sleep(0.5)
+                before, journal_bytes = journal_bytes, kv.status()[0]["storage"]["journal_bytes"]
+                if journal_bytes < before:  # A checkpoint ends by trimming the journal.
+                    ends.append(time.monotonic())
+    finally:
+        running.stop()
+    return ends[1] - ends[0]
+
+
+def _sample(system: System, load: Load, write_s: float, numbers: Sequence[int] = ()) -> Sample:
+    """Measure all four rows. Only the warm writes last `write_s`, because a cold store does not stay cold."""
+    found: Sample = {}
+    for state, read_ratio in (("warm", 1.0), ("warm", 0.0), ("cold", 1.0), ("cold", 0.0)):
+        # A repeated seed would find its keys in the node's cache.
+        each = replace(load, read_ratio=read_ratio, seed=time.time_ns())
+        _wait_until_quiet(system)
+        _set_cache(system, state == "warm")
+        result = system.drive(replace(each, seconds=write_s) if (state, read_ratio) == ("warm", 0.0) else each, numbers)
+        if result["errors"]:
+            raise RuntimeError(f"calls failed: {result['errors']}")
+        _say(f"{system.title}{', leader' if numbers else ''}: {result['ops_per_s']:,.0f} {state} {each.mix} per s")
+        found[f"{state} {each.mix} per s"] = result["ops_per_s"]
+        found[f"p99 of {state} {each.mix}, ms"] = result["p99_ms"]
+    _wait_until_quiet(system)
+    return found
+
+
+def _sample_etcd(etcd: Etcd, cluster: Leaderless, load: Load, calls_leader: bool) -> Sample:
+    with _paused(cluster):
+        return _sample(etcd, load, 2 * load.seconds, [etcd.require_leader() or 1] if calls_leader else ())
+
+
+def _footprint(system: System) -> Sample:
+    """Memory leaves out mapped files, which belong to the page cache."""
+    statuses = "".join(Path(f"/proc/{node.process.pid}/status").read_text() for node in system.nodes.values())
     return {
-        "peak memory per node, MB": max(map(int, re.findall(r"VmHWM:\s*(\d+)", statuses))) * 1024 / _MB,
-        "disk per node, MB": sum(path.stat().st_size for path in cluster.folder(1).rglob("*")) / _MB,
+        "memory per node, MB": max(map(int, re.findall(r"RssAnon:\s*(\d+)", statuses))) * 1024 / _MB,
+        "disk per node, MB": sum(path.stat().st_size for path in system.folder(1).rglob("*")) / _MB,
     }
 
 
 def _backup_s(cluster: Leaderless, keys: int) -> float:
-    path, endpoints = cluster.folder(1).with_name("backup"), cluster.endpoints(cluster.numbers())
+    path, endpoints = cluster.folder(1).with_name(f"backup-{keys}"), cluster.endpoints(cluster.numbers())
+    _wait_until_quiet(cluster)
+    _set_cache(cluster, is_warm=True)
     began = time.monotonic()
     output = processes.output([*cluster.program, "backup", str(path), "--endpoints", endpoints])
     if f"{keys:,} keys" not in output:
@@ -78,36 +188,66 @@ def _restart_s(cluster: Leaderless) -> float:
     return time.monotonic() - began
 
 
-def measure(quick: bool, compiled: bool = False, large_keys: int = _LARGE_KEYS) -> Figures:
-    """Fill both stores, load them alternately, then back up and restart each."""
-    sizes, seconds, rounds = ((500, 5000), 0.2, 1) if quick else ((500_000, large_keys), 5.0, 3)
-    build = CompiledLeaderless if compiled else Leaderless
-    print(f"paxoskv {build().install()['paxoskv']}", file=sys.stderr)
+def _median(samples: list[Sample], figure: str) -> float:
+    return statistics.median(each[figure] for each in samples)
+
+
+def _compare(cluster: Leaderless, etcd: Etcd | None, load: Load, quick: bool) -> dict[str, Sample]:
+    """Return the columns of one size. In each row, etcd gets the routing with the higher rate."""
+    write_s = load.seconds if quick else _checkpoint_cycle_s(cluster, load)
+    _say(f"warm writes are sampled for {write_s:.0f} s")
+    measurements = {"own": partial(_sample, cluster, load, write_s)}
+    if etcd is not None:
+        measurements |= {
+            name: partial(_sample_etcd, etcd, cluster, load, name == "leader") for name in ("all", "leader")
+        }
+    samples = interleave(measurements, 1 if quick else 3)
+    own, size = samples.pop("own"), f"{load.keys:,}"
+    columns = {size: {figure: _median(own, figure) for figure in own[0]} | _footprint(cluster)}
+    if etcd is not None:
+        theirs, ratios = columns.setdefault(f"etcd, {size}", _footprint(etcd)), columns.setdefault(f"ratio, {size}", {})
+        for rate, p99 in zip(list(own[0])[::2], list(own[0])[1::2], strict=True):
+            best = max(samples.values(), key=partial(_median, figure=rate))
+            theirs |= {rate: _median(best, rate), p99: _median(best, p99)}
+            ratios[rate] = median_ratio([each[rate] for each in own], [each[rate] for each in best])
+    columns[size]["backup, s"] = _backup_s(cluster, load.keys)
+    return columns
+
+
+def measure(quick: bool, compiled: bool = False, large_keys: Sequence[int] = (_LARGE_KEYS,)) -> Figures:
+    """Grow both stores to each size, load them alternately, and take a backup. A quick run leaves out etcd."""
+    sizes, load = ([5000], replace(_LOAD, seconds=0.2)) if quick else (sorted(large_keys), _LOAD)
+    cluster, etcd = CompiledLeaderless() if compiled else Leaderless(), None if quick else Etcd()
     figures: Figures = {}
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        clusters = {f"{keys:,}": (build(), Load(256, seconds, keys=keys)) for keys in sizes}
-        for name, (cluster, load) in clusters.items():
-            stack.callback(cluster.stop)
-            cluster.start(Layout(node_folders(folder / name, 3)))
-            with _running(cluster, "filling"):
-                cluster.drive(replace(load, fill=True, timeout_s=30.0))
-        samples = interleave({name: partial(_sample, *each) for name, each in clusters.items()}, rounds)
-        for name, (cluster, load) in clusters.items():
-            found = {figure: statistics.median(each[figure] for each in samples[name]) for figure in samples[name][0]}
-            with _running(cluster, "backing up and restarting"):
-                found["backup, s"] = _backup_s(cluster, load.keys)
-                found |= _footprint(cluster)
-                found["restart after SIGKILL, s"] = _restart_s(cluster)
-            for figure, value in found.items():
-                figures.setdefault(figure, {})[name] = {"value": value}
+        for system in filter(None, (cluster, etcd)):
+            _say(str(system.install()))
+            stack.callback(system.stop)
+            system.start(Layout(node_folders(folder / system.name, 3)))
+        for stored, keys in zip([0, *sizes], sizes, strict=False):
+            _say(f"filling to {keys:,} keys")
+            asyncio.run(_fill(cluster, range(stored, keys)))
+            if etcd is not None:
+                _fill_etcd(etcd, range(stored, keys))
+                _wait_until_quiet(etcd)
+            for column, found in _compare(cluster, etcd, replace(load, keys=keys), quick).items():
+                for figure, value in found.items():
+                    figures.setdefault(figure, {})[column] = {"value": value}
+        figures["restart after SIGKILL, s"] = {f"{sizes[-1]:,}": {"value": _restart_s(cluster)}}
     return figures
 
 
 if __name__ == "__main__":
-    main = command(__doc__, measure, lambda figures: show(figures, "By number of keys", "value"))
+    main = command(__doc__, measure, lambda figures: show(figures, "By number of keys", "value", digits=2))
     main.params += [
         click.Option(["--compiled"], is_flag=True, help="Use the compiled build."),
-        click.Option(["--large-keys"], type=click.IntRange(1), default=_LARGE_KEYS, help="Keys in the larger store."),
+        click.Option(
+            ["--large-keys"],
+            type=click.IntRange(1),
+            multiple=True,
+            default=[_LARGE_KEYS],
+            help="Keys in the store. Repeat it to measure several sizes.",
+        ),
     ]
     main()

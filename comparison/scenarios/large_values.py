@@ -1,4 +1,4 @@
-"""Large values: a log's leader sends every value itself, and Paxos mode sends the whole value with every change."""
+"""Large values: a log's leader sends every value itself, and Paxos mode copies a value with every change."""
 
 import json
 from dataclasses import asdict, replace
