@@ -354,8 +354,12 @@ class Router:
     def check_reachable(self) -> None:
         """Raise if waiting for a connection is pointless: the cluster was rebuilt, or refuses the login."""
         self._check_login()
-        if all(link.mismatch for link in self._topology.endpoints) and not self._is_connected():
-            raise BadRequest(self.links[0].mismatch)
+        # After a disaster, some endpoint is usually dead, or has vanished without closing its connection. A minority
+        # of foreign nodes proves nothing, since they may have been given the addresses of nodes that are down.
+        endpoints = self._topology.endpoints
+        foreign = [link.mismatch for link in endpoints if link.mismatch]
+        if len(foreign) >= majority(endpoints) and not any(map(_may_answer, self.links)):
+            raise BadRequest(foreign[0])
 
     async def _wait_for_handshake(self, deadline: float) -> bool:
         """Wait for any node's next handshake. Returns False at the deadline, which is in loop time."""
@@ -390,6 +394,8 @@ class Router:
             return Unavailable(f"no node was ready within {timeout:g} s: {reasons}")
         causes = {link.cause for link in self.links}
         summary = next((text for cause, text in _SUMMARIES.items() if cause in causes), "no node could be reached")
+        if any(link.mismatch for link in self.links):
+            summary = "no node of this client's cluster, which may have been rebuilt, could be reached"
         return NotReached(f"{summary} within {timeout:g} s: {reasons}")
 
     async def _wait_for_change(self) -> None:
@@ -463,6 +469,10 @@ def _resolve(future: asyncio.Future[None]) -> None:
 def _awaits_cluster_id(link: Link) -> bool:
     connection = link.connection
     return connection is not None and connection.hello is not None and connection.hello.cluster_id == ""
+
+
+def _may_answer(link: Link) -> bool:
+    return link.connection is not None and not link.connection.is_silent
 
 
 def _explain(link: Link) -> str:

@@ -31,9 +31,11 @@ class Failover:
         """
         while True:
             self._router.check_open()
-            if (link := pick(self.tried)) is not None:
+            link = pick(self.tried)
+            if link is None or not link.usable:
+                self._router.check_reachable()
+            if link is not None:
                 return link
-            self._router.check_reachable()
             left_s = deadline - asyncio.get_running_loop().time()
             # A round that would begin at the deadline could only replace the last error with a vaguer one.
             if left_s <= (self._backoff_s if self.tried else 0):

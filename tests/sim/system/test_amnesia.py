@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.core.errors import BadRequest, NotReached, Unavailable
 from paxoskv.server.monitoring.survey import assess
 from sim.system.scripted import run
 
@@ -73,6 +73,44 @@ def test_a_cluster_forms_although_two_nodes_cannot_reach_each_other(mode):
                 assert [(await kv.get(f"k{number}")).value for number in range(30)] == [b"v"] * 30
 
     run(script, mode, is_formed=False)
+
+
+@pytest.mark.parametrize("cuts_power", [False, True], ids=["refuses", "has vanished"])
+def test_a_client_names_a_rebuilt_cluster_although_one_endpoint_is_dead(mode, cuts_power):
+    async def script(stage, old):
+        await old.put("key", "old")
+        stage.server(3).kill(cuts_power)
+        await stage.stop(1, 2)
+        erase_disks(stage, 1, 2)
+        stage.cluster.write_file({1: stage.server(1), 2: stage.server(2)}, 1)
+        await stage.start(1, 2)
+        await asyncio.sleep(5)
+        # Only a call reveals that an idle connection has lost its other end.
+        with pytest.raises(Unavailable if cuts_power else BadRequest):
+            await old.get("key")
+        for call in (old.get("key"), old.put("key", "new"), old.snapshot(["key", "other"])):
+            began = stage.now
+            with pytest.raises(BadRequest, match="rebuilt"):
+                await call
+            assert stage.now - began < 0.1
+
+    run(script, mode)
+
+
+def test_one_foreign_node_among_dead_ones_is_an_outage_that_names_the_possible_cause(mode):
+    async def script(stage, old):
+        await old.put("key", "old")
+        await stage.stop(1, 2, 3)
+        erase_disks(stage, 3)
+        stage.cluster.write_file({3: stage.server(3)}, 1)
+        await stage.start(3)
+        await asyncio.sleep(5)
+        with pytest.raises(NotReached, match=r"^no node of this client's cluster, which may have been rebuilt"):
+            await old.get("key")
+        await stage.start(1, 2)
+        assert (await old.get("key")).value == b"old"
+
+    run(script, mode)
 
 
 def test_a_client_survives_a_restart_but_refuses_a_rebuilt_cluster(mode):
