@@ -27,6 +27,11 @@ class Address(NamedTuple):
         return cls(bare, int(port))
 
 
+def unmap(host: str) -> str:
+    """Return a socket's IP address as users know it. A port on `[::]` reports IPv4 addresses as ::ffff:10.0.0.1."""
+    return host.removeprefix("::ffff:") if "." in host else host
+
+
 def _strip_url(text: str) -> str:
     """Return the host:port part of a URL. Other text is returned unchanged."""
     scheme, separator, rest = text.lower().partition("://")

@@ -1,6 +1,7 @@
 """A single node's driver, peer links and client backpressure."""
 
 import asyncio
+import errno
 import socket
 import sys
 import threading
@@ -259,6 +260,19 @@ async def test_the_ipv6_wildcard_also_accepts_ipv4() -> None:
     async with await listening.listen(Address("::", port), asyncio.Protocol, "peer") as server:
         assert server.sockets[0].proto == socket.IPPROTO_TCP
         socket.create_connection(("127.0.0.1", port)).close()
+
+
+async def test_the_ipv6_wildcard_listens_on_ipv4_if_the_kernel_has_no_ipv6(monkeypatch) -> None:
+    class WithoutIpv6(socket.socket):
+        def __init__(self, family=-1, *arguments, **options):
+            if family == socket.AF_INET6:
+                raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+            super().__init__(family, *arguments, **options)
+
+    monkeypatch.setattr(socket, "socket", WithoutIpv6)
+    port = free_base_port(1) + 1
+    async with await listening.listen(Address("::", port), asyncio.Protocol, "peer") as server:
+        assert [each.getsockname() for each in server.sockets] == [("0.0.0.0", port)]
 
 
 @pytest.mark.parametrize(

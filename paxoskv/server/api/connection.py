@@ -14,6 +14,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError, HttpVersion11
 
 from paxoskv.core import errors
+from paxoskv.core.address import unmap
 from paxoskv.server.api.host import Host
 from paxoskv.server.api.request import Request
 from paxoskv.server.api.responses import HttpError
@@ -100,7 +101,7 @@ class Connection(web.RequestHandler):
         self._backlog: OutputBacklog | None = OutputBacklog(
             self._socket, BACKLOG_S_MAX, self._socket.abort, self._host.output_budget
         )
-        self._session.address = (transport.get_extra_info("peername") or [""])[0]
+        self._session.address = unmap((transport.get_extra_info("peername") or [""])[0])
         self._connections.http[self] = None
         self._is_excess = self._connections.is_over_limit
         if self._is_excess:

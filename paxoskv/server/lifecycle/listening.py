@@ -163,6 +163,16 @@ def _is_ip_address(host: str) -> bool:
     return True
 
 
+def _has_ipv6() -> bool:
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError as error:
+        if error.errno in (errno.EMFILE, errno.ENFILE):
+            raise
+        return False
+    return True
+
+
 def _has_left_machine(host: str) -> bool:
     """Whether the kernel says that no interface has this IP address."""
     try:
@@ -193,7 +203,9 @@ async def listen(address: Address, factory: Callable[[], asyncio.Protocol], what
             # asyncio's own loop turns Nagle's algorithm off only if the socket's `proto` is IPPROTO_TCP.
             both = socket.socket(proto=socket.IPPROTO_TCP, fileno=both.detach())
             return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
-        return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
+        # `[::]` means all addresses, so that one image or file also fits a kernel without IPv6.
+        host = "0.0.0.0" if address.host == "::" and not _has_ipv6() else address.host
+        return await loop.create_server(factory, host, address.port, backlog=_BACKLOG)
     except OSError as error:
         setting = ("" if what in ("http", "redis") else f"listen_{what} in cluster.toml, or ") + f"--listen-{what}"
         # Resolver error codes are not errno values.

@@ -5,6 +5,7 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
+from paxoskv.core.address import unmap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import without_forwarded_writes
@@ -158,7 +159,7 @@ class PeerConnection(asyncio.Protocol):
         keep_alive(transport)
         self._timer = self._context.loop.call_later(_HANDSHAKE_S_MAX, self._refuse, ProtocolError(_NO_HANDSHAKE))
         if peername := transport.get_extra_info("peername"):
-            self._remote_host = peername[0]
+            self._remote_host = unmap(peername[0])
         self._listener.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:

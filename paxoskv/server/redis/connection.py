@@ -8,7 +8,7 @@ send blocks for too long.
 import asyncio
 from typing import Final
 
-from paxoskv.core.address import Address
+from paxoskv.core.address import Address, unmap
 from paxoskv.core.results import Result
 from paxoskv.server.auth.login import LoginGate
 from paxoskv.server.redis.host import Host
@@ -61,7 +61,7 @@ class RedisConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket.attach(transport, self._host.output_budget, BACKLOG_S_MAX, self._socket.abort)
-        self._session.access.address = (transport.get_extra_info("peername") or "?")[0]
+        self._session.access.address = unmap((transport.get_extra_info("peername") or "?")[0])
         self._session.address = _address(transport.get_extra_info("peername"))
         self._session.local_address = _address(transport.get_extra_info("sockname"))
         self._session.pending = self._pipeline.pending
@@ -306,4 +306,4 @@ class _LingeringClose(asyncio.Protocol):
 
 
 def _address(name: object) -> str:
-    return str(Address(name[0], name[1])) if isinstance(name, tuple) else "?"
+    return str(Address(unmap(name[0]), name[1])) if isinstance(name, tuple) else "?"

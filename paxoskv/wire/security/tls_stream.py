@@ -12,6 +12,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, cast
 
+from paxoskv.core.address import unmap
 from paxoskv.wire.security.tls import explain_failure
 
 HANDSHAKE_S_MAX: Final = 10.0
@@ -62,7 +63,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.tcp = cast(asyncio.Transport, transport)
-        self.remote_host = (transport.get_extra_info("peername") or "?")[0]
+        self.remote_host = unmap((transport.get_extra_info("peername") or "?")[0])
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S_MAX, self.fail, "the TLS handshake timed out")
         if self._error is None:
             self._advance()
