@@ -110,6 +110,10 @@ class PeerRegistry:
         own = self.own
         if hello.nodes != own.nodes:
             # Majorities of different node lists need not intersect.
+            for new, member in ((hello, own), (own, hello)):
+                # The node was started with an edited cluster.toml, and takes the cluster's list once it is admitted.
+                if new.joining and not new.map_epoch and member.map_epoch and new.node not in member.nodes:
+                    raise ProtocolError(f"node {new.node} is being added, and connects once it has the cluster map")
             raise ProtocolError(
                 f"its cluster.toml has the nodes {format_nodes(hello.nodes)}, this node's "
                 f"{format_nodes(own.nodes)}; give both the same"

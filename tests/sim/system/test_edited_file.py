@@ -73,6 +73,21 @@ def test_the_new_node_may_start_first_and_one_edited_member_starts_the_move(mode
 
 
 @MODES
+def test_a_correct_edit_gets_no_advice_to_change_the_file(mode):
+    async def script(stage, kv):
+        new = [stage.cluster.add_server() for _ in range(3)]
+        list_nodes(stage, range(1, 7), epoch=2)
+        for server in new:
+            server.start()
+            await stage.until_logged(server, "is not a member yet")
+        await stage.restart(1)
+        await settled(kv, *range(1, 7))
+        assert [node for node in range(1, 7) if "give both the same" in stage.log(node)] == []
+
+    run(script, mode)
+
+
+@MODES
 def test_an_edit_whose_new_node_never_starts_changes_nothing_and_can_be_undone(mode):
     async def script(stage, kv):
         await write_kept(kv)
