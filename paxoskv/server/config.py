@@ -115,6 +115,8 @@ class Options:
     fault_injection: bool = False
     stop_with_stdin: bool = False
     """Stop when standard input closes, so that the node does not outlive its launcher."""
+    stop_when_safe: bool = False
+    """After SIGTERM, serve until the stop costs no quorum."""
     lease_reads: bool = False
     """Raft mode: serve reads under a leader lease. Relies on bounded clock drift."""
     trace: Path | None = None

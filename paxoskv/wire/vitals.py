@@ -1,8 +1,12 @@
 """The part of a heartbeat that lets any node report on the whole cluster. Consensus does not depend on it."""
 
-from typing import Annotated
+from collections.abc import Iterable
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
+
+STOPPING: Final = -1
+"""The stop ticket of a node that has begun to stop. It comes before all others."""
 
 
 class Condition(Struct):
@@ -18,6 +22,8 @@ class Condition(Struct):
     release: str | None = None
     certificate_expires_at: float | None = None
     """Seconds since the Unix epoch."""
+    certificate_warning_at: float | None = None
+    """From when the certificate counts as expiring. Releases up to 0.4.0 do not report this."""
     certificate_rejected: bool = False
     """The files in the TLS directory have failed validation."""
     restore_unfinished: bool = False
@@ -40,6 +46,8 @@ class Condition(Struct):
     clients: int | None = None
     clients_max: int | None = None
     """Its open client connections, and their limit."""
+    waits_to_stop: bool = False
+    """It has been told to stop, and serves until that is safe."""
 
 
 class Vitals(Condition):
@@ -57,3 +65,11 @@ class Vitals(Condition):
     """Requests that failed for a reason other than the client's own input."""
     p50_ms: float | None = None
     p99_ms: float | None = None
+    stop_ticket: int = 0
+    """Its place among the nodes that are about to stop, or 0. See `server.lifecycle.stop_gate`."""
+    stop_clock: int | None = None
+    """The highest stop ticket that it has heard of."""
+
+    def advance_stop_clock(self, peers: Iterable["Vitals"]) -> None:
+        """Raise the stop clock to those in the peers' heartbeats."""
+        self.stop_clock = max([each.stop_clock or 0 for each in (self, *peers)])

@@ -3,6 +3,7 @@
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -13,12 +14,29 @@ from paxoskv.core.address import Address
 from paxoskv.server import config
 from paxoskv.wire.security import tls
 
+_SHARED: Final = "shared"
+
 
 def _parse_addresses(context: click.Context, parameter: click.Parameter, texts: tuple[str, ...]) -> list[Address]:
     try:
         return [Address.parse(text) for text in texts]
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
+
+
+def _find_joined(directory: Path, cluster: str) -> dict[Path, Address]:
+    """Return the directories that were issued with --peer, and warn of those that a plain run does not renew."""
+    from paxoskv.wire.security.certificates import issued_peers
+
+    joined = {}
+    for path in sorted(directory.glob("peer-*/")):
+        if peers := issued_peers(path, cluster):
+            joined[path] = peers[0]
+        else:
+            warn(f"{path} is not renewed: it has no readable certificate of this cluster; issue one with --peer")
+    if (directory / _SHARED).is_dir():
+        warn(f"{directory / _SHARED} is not renewed; for that, give --shared")
+    return joined
 
 
 @click.command(short_help="Create a CA and TLS certificates for nodes.")
@@ -40,6 +58,12 @@ def _parse_addresses(context: click.Context, parameter: click.Parameter, texts: 
     help="Issue only for the node that joins with this peer address. May be repeated.",
 )
 @click.option(
+    "--shared",
+    is_flag=True,
+    help="Issue one certificate for all nodes instead, in the subdirectory `shared`, as for a Kubernetes Secret. "
+    "--peer adds nodes to it.",
+)
+@click.option(
     "--host", "hosts", metavar="NAME", multiple=True, help="Another name or IP address for clients. May be repeated."
 )
 @click.option(
@@ -51,6 +75,7 @@ def certs(
     directory: Path | None,
     ids: tuple[int, ...],
     peers: list[Address],
+    shared: bool,
     hosts: tuple[str, ...],
     days: int,
     as_json: bool,
@@ -66,26 +91,32 @@ def certs(
         paxoskv certs --config cluster.toml
         paxoskv certs --config cluster.toml --node 2 --host kv.example.com
         paxoskv certs --config cluster.toml --peer 10.0.0.4:7501
+        paxoskv certs --config cluster.toml --shared
     """
-    from paxoskv.wire.security.certificates import CA_KEY_FILE, Authority, issued_peer
+    from paxoskv.wire.security.certificates import CA_KEY_FILE, Authority
 
+    if shared and ids:
+        raise click.UsageError("give either --shared or --node")
     cluster = config.load(config_path)
-    nodes = [cluster.node(number) for number in (ids if ids or peers else cluster.nodes)]
+    nodes = [cluster.node(number) for number in (ids if ids or (peers and not shared) else cluster.nodes)]
     directory = directory or config_path.parent / "certs"
     authority, lifetime = Authority(directory), timedelta(days=days)
-    joined = {directory / f"peer-{peer.host}-{peer.port}": peer for peer in peers}
-    for path in [] if ids or peers else sorted(directory.glob("peer-*/")):
-        if peer := issued_peer(path, cluster.cluster):
-            joined[path] = peer
-        else:
-            warn(f"{path} is not renewed: it has no readable certificate of this cluster; issue one with --peer")
-    issued = [
-        authority.issue(
-            directory / f"node-{node.id}", cluster.cluster, node.id, node.peer, [node.client.host, *hosts], lifetime
-        )
-        for node in nodes
-    ]
-    issued += [authority.issue(path, cluster.cluster, 0, peer, hosts, lifetime) for path, peer in joined.items()]
+    if shared:
+        addresses, names = [node.peer for node in nodes], [node.client.host for node in nodes]
+        issued = [
+            authority.issue_shared(directory / _SHARED, cluster.cluster, addresses + peers, [*names, *hosts], lifetime)
+        ]
+    else:
+        joined = {directory / f"peer-{peer.host}-{peer.port}": peer for peer in peers}
+        if not (ids or peers):
+            joined = _find_joined(directory, cluster.cluster)
+        issued = [
+            authority.issue(
+                directory / f"node-{node.id}", cluster.cluster, node.id, node.peer, [node.client.host, *hosts], lifetime
+            )
+            for node in nodes
+        ]
+        issued += [authority.issue(path, cluster.cluster, 0, peer, hosts, lifetime) for path, peer in joined.items()]
     ca = directory / tls.CA_FILE
     if authority.is_new:
         warn(

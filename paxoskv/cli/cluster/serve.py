@@ -77,6 +77,13 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     envvar="PAXOSKV_REJOIN",
     help="If the data directory was lost or is marked as damaged, replace the member at this address under a new id.",
 )
+@click.option(
+    "--stop-when-safe",
+    is_flag=True,
+    envvar="PAXOSKV_STOP_WHEN_SAFE",
+    help="After SIGTERM, keep serving until the stop costs no quorum, or until all running nodes have been told to "
+    "stop. SIGINT and SIGHUP do not wait. Made for Kubernetes.",
+)
 @click.option("--data", envvar="PAXOSKV_DATA", metavar="DIR", help="Data directory.  [default: from cluster.toml]")
 @click.option(
     "--listen-client",
@@ -231,6 +238,7 @@ def serve(
     replace: int | None,
     standby: bool,
     rejoin: bool,
+    stop_when_safe: bool,
     data: str | None,
     listen_client: str | None,
     listen_peer: str | None,
@@ -326,6 +334,7 @@ def serve(
         log_level,
         fault_injection,
         stop_with_stdin,
+        stop_when_safe,
         lease_reads,
         trace,
         trace_bytes,

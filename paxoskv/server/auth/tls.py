@@ -60,6 +60,11 @@ class NodeTls:
         return self._certificate.expires_at if self._certificate else None
 
     @property
+    def warning_at(self) -> float | None:
+        """From when to warn of that expiry, in Unix seconds."""
+        return self._certificate.warning_at if self._certificate else None
+
+    @property
     def dial_context(self) -> ssl.SSLContext | None:
         """The context for connecting to a peer port."""
         return self._certificate.dial if self._certificate else None

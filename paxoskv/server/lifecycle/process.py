@@ -2,9 +2,10 @@
 
 import asyncio
 import os
+import signal
 import sys
 import time
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from paxoskv.core.engine import Administration
 from paxoskv.core.scan_budget import ScanBudget
@@ -22,6 +23,9 @@ from paxoskv.storage.contract import Storage
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire.net import loops
 from paxoskv.wire.net.collector import Collector, trim_heap
+
+if TYPE_CHECKING:  # It loads aiohttp, which is slow.
+    from paxoskv.server.lifecycle.kubernetes import StatefulSet
 
 _COLLECT_S: Final = 0.5
 _CHARGE_S: Final = 0.5
@@ -43,17 +47,26 @@ class _RealProcess:
 
     def __init__(self, options: Options) -> None:
         self.stop_wanted = asyncio.Event()
+        self.stop_forced = asyncio.Event()
+        self._statefulset: StatefulSet | None = None
         self._log_level = options.log_level
         self._loop = asyncio.get_running_loop()
         for number in shutdown_signals():
-            self._loop.add_signal_handler(number, self.stop_wanted.set)
+            self._loop.add_signal_handler(number, self.stop_wanted.set if number == signal.SIGTERM else self._force)
         if options.stop_with_stdin:
             self._loop.add_reader(sys.stdin.fileno(), self._on_stdin)
 
     def _on_stdin(self) -> None:
         if not os.read(sys.stdin.fileno(), 4096):
             self._loop.remove_reader(sys.stdin.fileno())
-            self.stop_wanted.set()
+            self._force()
+
+    def _force(self) -> None:
+        self.stop_forced.set()
+        self.stop_wanted.set()
+
+    async def expects_restart(self) -> bool:
+        return self._statefulset is not None and await self._statefulset.is_wanted()
 
     def open_log(self, node: int) -> Log:
         return NodeLog(node, self._log_level)
@@ -69,6 +82,10 @@ class _RealProcess:
 
             assert isinstance(storage, SqliteStorage)
             await start_http(node, storage, options.listen_http)
+        if options.stop_when_safe:
+            from paxoskv.server.lifecycle import kubernetes
+
+            self._statefulset = kubernetes.StatefulSet(context.log)
         if options.listen_api is not None:
             from paxoskv.server.api.on_node import start_api
 

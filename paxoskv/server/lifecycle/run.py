@@ -16,6 +16,7 @@ from paxoskv.server.lifecycle.exits import Admitted, Exit, Relisted, Removed, Su
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port, is_loopback_only
 from paxoskv.server.lifecycle.settings_file import SettingsFile
 from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.lifecycle.stop_gate import StopGate
 from paxoskv.server.membership import join
 from paxoskv.server.membership.cluster_state import enable_founding_features, store_cluster_state
 from paxoskv.server.modes import MODES
@@ -26,6 +27,7 @@ from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import lost_votes
 from paxoskv.storage.errors import ReadFailed, without_remedy
 from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire.vitals import STOPPING
 
 DRAIN_S_MAX: Final = 10.0
 _CLOSE_S_MAX: Final = 5.0
@@ -41,6 +43,11 @@ class Process(Protocol):
 
     stop_wanted: asyncio.Event
     """Set to request a graceful shutdown."""
+    stop_forced: asyncio.Event
+    """Set as well, if that shutdown must not wait until it is safe."""
+
+    async def expects_restart(self) -> bool:
+        """Whether the supervisor is known to keep the cluster running, and so to start stopped nodes again."""
 
     def open_log(self, node: int) -> Log:
         """Return the log for a node id, or for 0 before the node has one."""
@@ -279,7 +286,9 @@ async def _serve_from(
         start_s=current_machine().monotonic() - started,
     )
     node.context.spawn(node.monitor.report_readiness(log_ready))
-    await _finishes_before_stop(process, node.context.exit)
+    if not await _finishes_before_stop(process, node.context.exit) and options.stop_when_safe:
+        await _wait_until_safe(node, process)
+    node.context.vitals.stop_ticket = STOPPING
     log.info("stopping", operations_in_flight=engine.health().operations_in_flight)
     client_port.close()
     left = await node.drain(DRAIN_S_MAX)
@@ -290,6 +299,20 @@ async def _serve_from(
     cause = node.context.exit.result() if node.context.exit.done() else None
     await saved.record_departures(node.context, is_removed=isinstance(cause, Removed))
     return left, cause
+
+
+async def _wait_until_safe(node: Node, process: Process) -> None:
+    """Keep serving until the stop is safe or forced, or until the node has its own reason to exit."""
+    gate = asyncio.ensure_future(StopGate(node, expects_restart=process.expects_restart).wait())
+    forced = asyncio.ensure_future(process.stop_forced.wait())
+    ends: list[asyncio.Future[Any]] = [gate, forced, node.context.exit]
+    try:
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if gate.done():
+            gate.result()
+    finally:
+        gate.cancel()
+        forced.cancel()
 
 
 async def _finishes_before_stop(process: Process, work: "asyncio.Future[Any]") -> bool:

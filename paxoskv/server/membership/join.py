@@ -16,7 +16,7 @@ from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.errors import NotReached, PaxosKVError
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import NodeConfig
 from paxoskv.server.lifecycle import node_files
@@ -34,6 +34,7 @@ from paxoskv.wire.security.tls import CA_FILE
 
 _RETRY_S_MIN: Final = 0.2
 _RETRY_S_MAX: Final = 1.0
+_NEW_CLUSTER_HINT: Final = "To found a new cluster instead, start with an empty directory and no --join (PAXOSKV_JOIN)"
 
 Ask = Callable[[Sequence[str], JoinRequest, Path | None], Awaitable[JoinReply]]
 """Sends a join request to one of these client addresses, given the node's CA file, if any. Raises PaxosKVError."""
@@ -90,7 +91,8 @@ async def _wait_for_admission(ask: Callable[[], Awaitable[JoinReply]], log: Log)
         except PaxosKVError as error:
             if error.definite and not error.retryable:
                 raise
-            reply = JoinReply(reason=str(error))
+            hint = f". {_NEW_CLUSTER_HINT}" if isinstance(error, NotReached) else ""
+            reply = JoinReply(reason=f"{error}{hint}")
         if reply.admission is not None:
             return reply.admission
         if reply.reason != logged:

@@ -15,12 +15,12 @@ from paxoskv.core.cluster.map import NODE_ID_MAX
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.server.monitoring.domains import list_domains
 from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, REFUSED, REJECTED, TLS_FAILED, Report, View
+from paxoskv.wire.security.tls import WARNING_DAYS_MAX
 from paxoskv.wire.vitals import Condition
 
 CRITICAL: Final = "critical"
 WARNING: Final = "warning"
 
-CERTIFICATE_WARNING_DAYS: Final = 30
 DAY_S: Final = 86400
 # Both must hold, so that neither a small nor a very large disk is reported while it has plenty of room.
 _LOW_DISK_FRACTION: Final = 0.1
@@ -142,6 +142,13 @@ KINDS: Final = {
         "This is normal behind a load balancer or port forwarding. Otherwise check the node's client address and port.",
         is_notice=True,
     ),
+    "stop-waiting": Kind(
+        WARNING,
+        "The node has been told to stop, and serves until that costs no quorum",
+        "Start or repair the other nodes, or let them catch up. The node's log says what it waits for. On Kubernetes, "
+        "see docs/guides/kubernetes.md.",
+        is_notice=True,
+    ),
     "certificate-rejected": Kind(
         WARNING,
         "The files in the TLS directory are not valid, or peers refuse them, so a restart would cut the node off",
@@ -150,7 +157,8 @@ KINDS: Final = {
     ),
     "certificate-expiring": Kind(
         WARNING,
-        f"The node's certificate or its CA expires within {CERTIFICATE_WARNING_DAYS} days",
+        f"The node's certificate or its CA has less than {WARNING_DAYS_MAX} days left, and less than a quarter of "
+        "its lifetime",
         _RENEW,
         is_notice=True,
     ),
@@ -246,8 +254,8 @@ def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> l
         found.append(finding("replica-differs", node, f"the data of node {node} differs from another replica's"))
     for report in view.reports:
         found += _check_state(report)
-        # A node that is cut off cannot know the time, but its clock is not the cause.
-        if report.node in working or not report.is_time_unknown:
+        # A node that is cut off, or has too few peers left, cannot know the time, but its clock is not the cause.
+        if (report.node in working and not lacks_quorum) or not report.is_time_unknown:
             found += _check_clock(report)
         if report.condition is not None:
             found += _check_disk(report.node, report.condition, report.is_out_of_space)
@@ -386,6 +394,8 @@ def _check_state(report: Report) -> Iterator[Finding]:
         yield finding(UNCHECKED_KINDS[state], node, f"node {node} could not be checked", report.reason)
     if report.condition is not None and report.condition.lacks_keys:
         yield finding("node-syncing", node, f"node {node} is still copying its keys")
+    if report.condition is not None and report.condition.waits_to_stop:
+        yield finding("stop-waiting", node, f"node {node} waits until it is safe to stop")
 
 
 def _check_clock(report: Report) -> Iterator[Finding]:
@@ -417,12 +427,13 @@ def _check_connections(node: int, condition: Condition) -> Iterator[Finding]:
 def _check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
     if condition.certificate_rejected:
         yield finding("certificate-rejected", node, f"the certificate files of node {node} failed validation")
-    yield from check_expiry(node, condition.certificate_expires_at, now_s)
+    yield from check_expiry(node, condition, now_s)
 
 
-def check_expiry(node: int, end: float | None, now_s: float) -> Iterator[Finding]:
+def check_expiry(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
     """Yield a finding if a node's certificate has expired or soon will."""
-    if end is not None and end - now_s < CERTIFICATE_WARNING_DAYS * DAY_S:
+    end = condition.certificate_expires_at
+    if end is not None and now_s > (condition.certificate_warning_at or end - WARNING_DAYS_MAX * DAY_S):
         date = f"{datetime.fromtimestamp(min(max(end, 0), _LAST_SECOND), UTC):%Y-%m-%d %H:%M} UTC"
         if end <= now_s:
             yield finding("certificate-expired", node, f"the certificate of node {node} expired on {date}")

@@ -102,8 +102,8 @@ def judge(view: View) -> Health:
     return Health(state, spare >= 0, spare, f"{state}: {'; '.join(details)}", members, findings)
 
 
-def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
-    """Decide whether it is safe to stop these members now."""
+def check_stop(view: View, nodes: Collection[int], must_return: bool = True) -> StopCheck:
+    """Decide whether it is safe to stop these members now. With `must_return`, they must be able to start again."""
     after = replace(view, reports=[replace(each, state=DOWN) if each.node in nodes else each for each in view.reports])
     working = {each.node for each in after.reports if each.problem is None} - view.unreliable()
     outdated = _find_outdated(view)
@@ -115,7 +115,7 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     if any(state == REJECTED for state, _ in view.unchecked):
         # The node may be one of another cluster than the one that happened to answer first.
         spare, summary = -1, f"not safe to stop {stopped}: the endpoints may belong to different clusters"
-    elif spare >= 0 and (stranded := view.unable_to_return().intersection(nodes)):
+    elif spare >= 0 and must_return and (stranded := view.unable_to_return().intersection(nodes)):
         spare, summary = -1, f"not safe to stop {stopped}: the certificate files would keep {name_nodes(stranded)} out"
     elif spare >= 0 and view.lacks_leader:
         spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
@@ -131,7 +131,7 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
         summary = f"not safe to stop {stopped}: {name_nodes(lagging)} must catch up first"
     elif spare_connected_nodes(working, after.broken_links(), view.replica_sets, view.is_moving) >= 0:
         summary = f"not safe to stop {stopped}: large packets are lost between the remaining nodes"
-    elif spare_nodes(working, view.replica_sets) >= 0:
+    elif spare_nodes(working | lagging, view.replica_sets) >= 0:  # A broken link also keeps a node from catching up.
         summary = f"not safe to stop {stopped}: the remaining nodes do not all reach each other"
     else:
         summary = f"not safe to stop {stopped}: too few working copies of some keys would remain"

@@ -146,3 +146,5 @@ class Scrape(Collector):
         if (end := self.status["certificate_expires_at"]) is not None:
             text = "When this node's certificate or its CA expires, in seconds since the Unix epoch."
             yield scalar("certificate_expiry_timestamp_seconds", text, end)
+            text = "From when this node's certificate or its CA counts as expiring, in seconds since the Unix epoch."
+            yield scalar("certificate_warning_timestamp_seconds", text, self.status["certificate_warning_at"])

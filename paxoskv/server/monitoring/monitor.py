@@ -70,6 +70,8 @@ class Monitor:
         )
         sweeps = cast(PaxosEngine, driver.engine).sweeps if context.config.mode == "paxos" else None
         self._differences = None if sweeps is None else DifferenceWatch(context, driver, peers, sweeps.anti_entropy)
+        # Heartbeats begin before the first update, and one without a stop clock would pass for an old release's.
+        context.vitals.stop_clock = 0
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
@@ -134,6 +136,8 @@ class Monitor:
     def _update_vitals(self) -> None:
         vitals, tls = self._context.vitals, self._context.tls
         vitals.certificate_expires_at, vitals.certificate_rejected = tls.expires_at, bool(tls.reload_error)
+        vitals.certificate_warning_at = tls.warning_at
+        vitals.advance_stop_clock([each.vitals for each in self._peers.heartbeats.values()])
         vitals.clients, vitals.clients_max = self._clients.count, self._clients.limit
         vitals.restore_unfinished = self._restore.unfinished is not None
         vitals.lacks_keys = self._context.cluster_map.move is None and not self._driver.engine.move_progress().synced
@@ -160,7 +164,7 @@ class Monitor:
     def _warn_of_expiry(self) -> None:
         """Log once a day while the certificate is about to expire, and again as soon as it has."""
         context = self._context
-        for each in check_expiry(context.id, context.tls.expires_at, context.machine.wall_ms() / 1000):
+        for each in check_expiry(context.id, context.vitals, context.machine.wall_ms() / 1000):
             if context.uptime_s() >= self._next_warning_at.get(each.message, 0.0):
                 self._next_warning_at = {each.message: context.uptime_s() + DAY_S}
                 log = self._log.error if each.severity == CRITICAL else self._log.warning

@@ -50,6 +50,10 @@ class Server:
         """The reason, if the last process exited by itself."""
         self.exit_code: int | None = None
         """The code, if the last process ended itself without a shutdown."""
+        self.stops_when_safe = False
+        """Whether the next process gets --stop-when-safe."""
+        self.is_wanted = True
+        """What the supervisor answers when the stop gate asks whether the cluster is to keep running."""
         self._cluster = cluster
 
     @property
@@ -91,6 +95,7 @@ class NodeProcess:
 
     def __init__(self, cluster: "Cluster", server: Server) -> None:
         self.stop_wanted = asyncio.Event()
+        self.stop_forced = asyncio.Event()
         self.node: Node | None = None
         self._cluster = cluster
         self._server = server
@@ -107,6 +112,7 @@ class NodeProcess:
             scenario.cache_bytes,
             scenario.journal_bytes,
             scenario.operations_max,
+            stop_when_safe=server.stops_when_safe,
             rejoin=startup.may_give_up_id,
             base_capacity=scenario.capacity,
             script_worker=InlineWorker(loop),
@@ -141,6 +147,9 @@ class NodeProcess:
             counters = {**status["engine"], "evictions": status["evictions"], "loads": status["loads"]}
             counters |= {f"transaction {name}": each for name, each in self.node.driver.transactions.counters.items()}
             self._cluster.world.marks.update({name: each for name, each in counters.items() if type(each) is int})
+
+    async def expects_restart(self) -> bool:
+        return self._server.is_wanted
 
     def open_log(self, node: int) -> Log:
         return _NodeLog(self._cluster, self._server, self.loop)

@@ -84,11 +84,22 @@ class Authority:
 
         The host names of a certificate that is already there are kept, because clients may be using them.
         """
+        uris = [tls.address_uri(cluster, str(peer)), *([tls.node_uri(cluster, node)] if node else [])]
+        return self._issue(directory, uris, [*hosts, peer.host], lifetime)
+
+    def issue_shared(
+        self, directory: Path, cluster: str, peers: Sequence[Address], hosts: Sequence[str], lifetime: timedelta
+    ) -> Issued:
+        """Write one directory for the nodes at all these peer addresses, and at those that it already names."""
+        addresses = dict.fromkeys([*peers, *issued_peers(directory, cluster)])
+        uris = [tls.address_uri(cluster, str(peer)) for peer in addresses]
+        return self._issue(directory, uris, [*hosts, *[peer.host for peer in addresses]], lifetime)
+
+    def _issue(self, directory: Path, uris: Sequence[str], hosts: Sequence[str], lifetime: timedelta) -> Issued:
         previous = _read_certificate(directory)
         kept = _hosts(previous) if previous else []
-        uris = [tls.address_uri(cluster, str(peer)), *([tls.node_uri(cluster, node)] if node else [])]
         names = [
-            *dict.fromkeys(map(_host_name, [*hosts, peer.host, *kept])),
+            *dict.fromkeys(map(_host_name, [*hosts, *kept])),
             *map(x509.UniformResourceIdentifier, uris),
         ]
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -116,14 +127,14 @@ class Authority:
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
 
-def issued_peer(directory: Path, cluster: str) -> Address | None:
-    """Return the peer address that a directory's certificate names in this cluster, or None if there is none."""
-    certificate, prefix = _read_certificate(directory), tls.address_uri(cluster, "")
+def issued_peers(directory: Path, cluster: str) -> list[Address]:
+    """Return the peer addresses that a directory's certificate names in this cluster."""
+    certificate, prefix, peers = _read_certificate(directory), tls.address_uri(cluster, ""), []
     for uri in (chain.uris(certificate) if certificate else None) or []:
         if uri.startswith(prefix):
             with contextlib.suppress(ValueError):
-                return Address.parse(unquote(uri.removeprefix(prefix)))
-    return None
+                peers.append(Address.parse(unquote(uri.removeprefix(prefix))))
+    return peers
 
 
 def _read_certificate(directory: Path) -> x509.Certificate | None:

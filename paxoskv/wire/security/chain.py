@@ -5,12 +5,14 @@
 
 import contextlib
 import re
-from collections.abc import Sequence
-from datetime import datetime
+from collections.abc import Callable, Sequence
+from datetime import datetime, timedelta
 from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+from paxoskv.wire.security import tls
 
 _PEM_BLOCK: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 PARSE_ERRORS: Final = (
@@ -61,18 +63,30 @@ def has_root(certificate: x509.Certificate, trusted: Sequence[x509.Certificate])
     )
 
 
+def warning_date(certificate: x509.Certificate) -> datetime:
+    """Return from when a certificate counts as expiring.
+
+    Automatic renewal usually replaces a certificate when a third of its lifetime is left, so the warning comes later.
+    """
+    end = certificate.not_valid_after_utc
+    return end - min(timedelta(days=tls.WARNING_DAYS_MAX), abs(end - certificate.not_valid_before_utc) / 4)
+
+
 def valid_until(
-    certificate: x509.Certificate, intermediates: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]
+    certificate: x509.Certificate,
+    intermediates: Sequence[x509.Certificate],
+    trusted: Sequence[x509.Certificate],
+    end_of: Callable[[x509.Certificate], datetime] = lambda each: each.not_valid_after_utc,
 ) -> datetime:
     """Return when the first certificate on the path to a root expires. Of several paths, the longest-lived counts."""
-    end = certificate.not_valid_after_utc
+    end = end_of(certificate)
     if _has_signed(certificate, certificate):
         return end
     for candidates in (trusted, intermediates):  # OpenSSL also prefers a trusted issuer.
         if issuers := [each for each in candidates if _has_signed(each, certificate)]:
             # No issuer is used twice, so CAs that have signed each other cannot cause a loop.
-            rest = [[each for each in group if each not in issuers] for group in (intermediates, trusted)]
-            return min(end, max(valid_until(issuer, *rest) for issuer in issuers))
+            others, roots = [[each for each in group if each not in issuers] for group in (intermediates, trusted)]
+            return min(end, max(valid_until(issuer, others, roots, end_of) for issuer in issuers))
     return end
 
 

@@ -100,12 +100,16 @@ class NodeCertificate:
         self.peer_port.num_tickets = 0  # A resumed session would skip certificate verification.
         self.expires_at: float | None = None
         """When the certificate or one of its issuers expires, in Unix seconds. None if only OpenSSL can parse it."""
+        self.warning_at: float | None = None
+        """From when to warn of that expiry. It is known whenever `expires_at` is."""
         self._starts_at: float | None = None
         self._names: list[str] | None = None
         with contextlib.suppress(Exception):  # OpenSSL has accepted the files. What cannot be parsed here is unknown.
             own = chain.parse_first(files.certificate)
             self._starts_at = own.not_valid_before_utc.timestamp()
-            self.expires_at = chain.valid_until(own, chain.parse(files.certificate), chain.parse(files.ca)).timestamp()
+            issuers = chain.parse(files.certificate), chain.parse(files.ca)
+            self.warning_at = chain.valid_until(own, *issuers, end_of=chain.warning_date).timestamp()
+            self.expires_at = chain.valid_until(own, *issuers).timestamp()
             self._names = chain.uris(own)
 
     def find_flaws(self, role: Role) -> list[str]:

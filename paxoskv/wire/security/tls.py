@@ -14,6 +14,8 @@ from paxoskv.core.errors import ConfigurationError
 CA_FILE: Final = "ca.crt"
 CERTIFICATE_FILE: Final = "tls.crt"
 KEY_FILE: Final = "tls.key"
+WARNING_DAYS_MAX: Final = 30
+"""How early a node warns that a long-lived certificate expires."""
 
 # By OpenSSL's X509_V_ERR code.
 _VERIFICATION_CAUSES: Final = {

@@ -48,7 +48,7 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
     def issue(**lifetime):
         authority.issue(node.tls_dir, config.cluster, 1, node.peer, [], timedelta(**lifetime))
 
-    issue(days=29)
+    issue(minutes=15)  # It is valid from an hour ago, so less than a quarter of its lifetime is left.
     cluster = LocalCluster(config, http=True)
     cluster.start_all()
     try:
@@ -73,7 +73,7 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
         code, verdict = health_when("unknown", cluster)
         assert (code, kinds(verdict)) == (3, ["tls-failed"])
 
-        issue(days=31)
+        issue(days=7)
         eventually(lambda: not kinds(health(cluster)[1]))
         eventually(lambda: get(cluster, "/readyz") == (200, "ok\n"))
         assert log.read_text().count('event="certificate expired"') == 1

@@ -74,6 +74,12 @@ def test_a_wrong_or_unknown_clock_degrades_the_cluster_but_costs_no_vote():
     )
 
 
+def test_clocks_are_not_blamed_while_too_few_nodes_run_to_know_the_time():
+    unknown, sets = {"known": False, "offset_s": None}, [(1, 3, 5), (2, 4, 6)]
+    health = assess([report(1, [2], sets, clock=unknown), report(2, [1], sets, clock=unknown)])
+    assert {each.kind for each in health.findings} == {"no-quorum", "node-down"}
+
+
 def test_a_node_without_a_cluster_map_vouches_for_its_peers():
     old = report(1, [2])
     del old["membership"], old["replica_sets"]

@@ -115,6 +115,16 @@ def test_expiry_is_the_earliest_in_the_chain_in_use(tmp_path):
     assert NodeTls(None, Mock()).expires_at is None
 
 
+def test_the_warning_begins_30_days_or_a_quarter_of_the_lifetime_before_the_first_expiry(tmp_path):
+    def warning(*files):
+        return datetime.fromtimestamp(start(install(tmp_path, *files)).warning_at, UTC)
+
+    old_ca = Certificate(start=day(-900), end=day(32))
+    assert warning(leaf(start=day(-1), end=day(7))) == day(5)
+    assert warning(leaf(start=day(-1), end=day(364))) == day(334)
+    assert warning(leaf(old_ca, start=day(-1), end=day(7)), [old_ca]) == day(2)
+
+
 FLAWS = {
     "another node": ({"uri": tls.node_uri("c", 2)}, "another cluster or node"),
     "another address": ({"uri": tls.address_uri("c", f"{HOST}:7502")}, "another cluster or node"),
@@ -416,6 +426,20 @@ def test_renewal_covers_joined_nodes_and_keeps_host_names(certs, tmp_path):
     assert len(json.loads(certs("--node", "1", "--json").stdout)["issued"]) == 1
     shutil.rmtree(tmp_path / "certs/node-1")
     assert f"issued {tmp_path}/certs/node-1 for {HOST}, valid until" in certs().stdout
+
+
+def test_a_shared_certificate_fits_every_node_and_keeps_the_added_ones(certs, tmp_path):
+    nodes = [(node, f"client-{node}:7401", f"peer-{node}:7501", "data") for node in (1, 2)]
+    (tmp_path / "cluster.toml").write_text(config.render("c", "paxos", nodes))
+    certs("--shared", "--peer", "peer-3:7501", "--host", "service")
+    assert f"renewed {tmp_path}/certs/shared " in certs("--shared").stdout
+    assert [path.name for path in (tmp_path / "certs").glob("*/")] == ["shared"]
+    shared = NodeCertificate(CertificateFiles.read(tmp_path / "certs/shared"))
+    fits = [not shared.find_flaws(Role(PeerIdentity("c", 9, f"peer-{node}:7501"))) for node in (1, 2, 3, 4)]
+    assert fits == [True, True, True, False]
+    assert all(map(shared.covers, ["client-1", "client-2", "peer-3", "service"]))
+    assert "shared is not renewed; for that, give --shared" in certs().stderr
+    assert certs("--shared", "--node", "1").exit_code == 2
 
 
 def test_a_certificate_verifies_under_a_ca_with_its_own_key_identifier(certs, tmp_path):

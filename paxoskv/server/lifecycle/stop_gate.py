@@ -1,0 +1,128 @@
+"""`serve --stop-when-safe`: after SIGTERM, a node keeps serving until its stop costs no quorum.
+
+Kubernetes stops pods without asking the cluster. A rollout begins with the last pod even if another is down, and goes
+on as soon as a pod is ready, which is before that pod has caught up. But every such stop begins with SIGTERM, and then
+waits for the grace period. The gate uses that time to wait for the check of `paxoskv health --without`.
+
+That check reserves nothing, so two nodes that ask together would each count on the other. They therefore take turns, by
+Lamport's mutual exclusion over heartbeats:
+
+1. A node that could stop takes a *ticket* above every number that it has heard of.
+2. Every node reports the highest number that it has heard of, as its *stop clock*. Once a peer's stop clock has reached
+   a ticket, any ticket that the peer takes later is higher.
+3. A node counts only on the peers whose stop clock has reached its own ticket, and that hold no earlier ticket. If the
+   check passes with those, the node stops. Their answers also prove that they ran after it took the ticket, so it does
+   not count on a peer that has just frozen.
+
+A node gives its ticket back while it cannot stop, because the node that it waits for may have to restart first.
+
+Waiting must end when it protects nothing. So a node ignores a replica set that cannot spare a node even when all is
+well, or that has no quorum anyway. And if all running nodes have been told to stop, the cluster is being shut down,
+unless the supervisor says that it will start them again.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.server.monitoring.health import StopCheck, check_stop
+from paxoskv.server.monitoring.own_view import current_vitals, own_view
+from paxoskv.server.monitoring.view import View
+from paxoskv.server.node import Node
+from paxoskv.wire.vitals import STOPPING, Vitals
+
+_CHECK_INTERVAL_S: Final = 0.25
+QUORUM_LOSS_S: Final = 10.0
+"""How long a replica set must have lacked a quorum before the gate ignores it. A pause or an election takes less."""
+_REPLICAS_MIN: Final = 3
+
+
+class StopGate:
+    """Decides when one node that has been told to stop may do so."""
+
+    def __init__(self, node: Node, expects_restart: Callable[[], Awaitable[bool]]) -> None:
+        """`expects_restart` asks the supervisor whether it means to keep the cluster running."""
+        self._node = node
+        self._context = node.context
+        self._expects_restart = expects_restart
+        self._began_at = node.context.now()
+        self._quorum_seen_at: dict[tuple[int, ...], float] = {}
+        """By replica set: when it last had a quorum that included this node."""
+        self._logged = ""
+
+    async def wait(self) -> None:
+        """Return once this node may stop. It keeps its ticket, so that no peer counts on it any more."""
+        self._context.vitals.waits_to_stop = True
+        self._node.peers.send_heartbeats()
+        while True:
+            if self._is_everyone_stopping() and not await self._expects_restart():
+                reason = "all running nodes have been told to stop"
+                break
+            if reason := self._find_reason_to_stop():
+                break
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+        self._context.log.info("stop allowed", reason=reason)
+
+    def _view(self) -> View:
+        return own_view(self._context, self._node.peers, self._node.driver)
+
+    def _is_everyone_stopping(self) -> bool:
+        """Whether all running members have been told to stop."""
+        heard = current_vitals(self._context, self._node.peers)
+        running = [heard.get(each.node) for each in self._view().reports if each.is_running]
+        return all([each is not None and (each.waits_to_stop or each.stop_ticket == STOPPING) for each in running])
+
+    def _find_reason_to_stop(self) -> str:
+        """Take one step towards a stop. Return why the node may stop now, or nothing."""
+        own, view = self._context.vitals, self._view()
+        if not (guarded := self._find_guarded_sets(view)):
+            return "waiting would protect no quorum"
+        view = replace(view, replica_sets=guarded)
+        heard = current_vitals(self._context, self._node.peers)
+        peers = {node: each for node, each in heard.items() if node != self._context.id}
+        available = {node for node, each in peers.items() if not self._goes_first(node, each)}
+        check = self._check_with_only(view, available)
+        if not check.safe:
+            own.stop_ticket = 0
+            self._log_wait(check.summary)
+        elif not own.stop_ticket:
+            own.advance_stop_clock(peers.values())
+            own.stop_ticket = own.stop_clock = (own.stop_clock or 0) + 1
+            self._node.peers.send_heartbeats()
+        else:
+            confirmed = {node for node in available if self._has_confirmed(peers[node])}
+            if (check := self._check_with_only(view, confirmed)).safe:
+                return check.summary
+        return ""
+
+    def _find_guarded_sets(self, view: View) -> list[Sequence[int]]:
+        """Return the replica sets whose quorum this node could protect by waiting."""
+        own, now = self._context.id, self._context.now()
+        voters = {each.node for each in view.reports if each.problem is None or each.is_voting_joiner}
+        sets = [tuple(nodes) for nodes in view.replica_sets if own in nodes and len(nodes) >= _REPLICAS_MIN]
+        self._quorum_seen_at |= {nodes: now for nodes in sets if own in voters and is_majority(nodes, voters)}
+        return [nodes for nodes in sets if now < self._quorum_seen_at.get(nodes, self._began_at) + QUORUM_LOSS_S]
+
+    def _goes_first(self, node: int, peer: Vitals) -> bool:
+        """Whether a peer is stopping, or holds an earlier ticket. Node ids order equal tickets."""
+        ticket = self._context.vitals.stop_ticket
+        return peer.stop_ticket != 0 and (not ticket or (peer.stop_ticket, node) < (ticket, self._context.id))
+
+    def _has_confirmed(self, peer: Vitals) -> bool:
+        """Whether a peer has heard of this node's ticket. Releases up to 0.4.0 have no stop clock and no tickets."""
+        return peer.stop_clock is None or peer.stop_clock >= self._context.vitals.stop_ticket
+
+    def _check_with_only(self, view: View, peers: set[int]) -> StopCheck:
+        """Check the stop of this node and of all other running nodes but `peers`."""
+        others = {each.node for each in view.reports if each.is_running} - peers
+        # A node that cannot return costs no quorum, and a pod's files are no longer updated once it has been deleted.
+        return check_stop(view, {self._context.id, *others}, must_return=False)
+
+    def _log_wait(self, reason: str) -> None:
+        if reason != self._logged:
+            self._logged = reason
+            effect = "this node serves until it is safe to stop; SIGINT stops it now"
+            self._context.log.warning("waiting to stop", reason=reason, effect=effect)
