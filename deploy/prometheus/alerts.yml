@@ -9,6 +9,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped.'
+      # A node that is back within a minute never fires the rule above, and may not even miss a scrape.
+      - alert: PaxoskvNodeRestarting
+        expr: changes(process_start_time_seconds{job="paxoskv"}[30m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes.'
       - alert: PaxoskvClusterDown
         expr: max by (job, cluster) (up{job="paxoskv"}) == 0
         for: 1m
@@ -103,8 +109,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The clock of {{ $labels.instance }} is more than 2 s from the cluster time.'
+      # Without a quorum, the cause is the missing nodes and not the clocks.
       - alert: PaxoskvTimeUnknown
-        expr: paxoskv_time_known == 0
+        expr: paxoskv_time_known == 0 unless paxoskv_tolerated_failures < 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -115,8 +122,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has seen more than four Raft elections in 15 minutes.'
+      # A short-lived certificate counts only in the last quarter of its lifetime. Releases up to 0.4.0 lack that metric.
       - alert: PaxoskvCertificateExpiring
-        expr: 0 < paxoskv_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: >
+          0 < paxoskv_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+          unless paxoskv_certificate_warning_timestamp_seconds >= time()
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -148,6 +158,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Too few node ids remain to replace every member. Run `paxoskv health` for the remedy.'
+      - alert: PaxoskvStopWaiting
+        expr: group by (job, cluster, member) (paxoskv_finding{kind="stop-waiting"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.member }} has waited for 15 minutes until it is safe to stop, so a rollout or drain is stuck.'
       # The metric is also 1 while a restore runs. Raise `for` if yours take longer.
       - alert: PaxoskvRestoreUnfinished
         expr: max by (job, cluster) (paxoskv_restore_unfinished) == 1
@@ -165,3 +181,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Critical finding {{ $labels.kind }}{{ with $labels.member }} on node {{ . }}{{ end }}. Run `paxoskv health` for the remedy.'
+      # A fault that comes and goes starts its rule's `for` again each time, so that rule may never fire. Prometheus keeps
+      # each start in ALERTS_FOR_STATE, and this rule fires at the fifth in an hour, with the severity of that rule.
+      # Three rules also start once for each node in a rolling restart, so they must start more often than in two of those.
+      - alert: PaxoskvRecurringFault
+        expr: >
+          label_replace(
+            changes(ALERTS_FOR_STATE{alertname=~"Paxoskv.+", alertname!="PaxoskvRecurringFault"}[1h]) + 1 >= 5
+            unless
+            changes(ALERTS_FOR_STATE{alertname=~"Paxoskv(NoFaultTolerance|TargetsMissing|CriticalFinding)"}[1h]) + 1
+              <= on (job, cluster) group_left () 2 * max by (job, cluster) (max_over_time(paxoskv_members[1h])),
+            "rule", "$1", "alertname", "(.*)"
+          )
+        annotations:
+          summary: 'The condition of {{ $labels.rule }} has begun {{ $value }} times in an hour{{ with $labels.instance }} on {{ . }}{{ end }}.'

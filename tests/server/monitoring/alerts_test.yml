@@ -297,3 +297,31 @@ tests:
             exp_annotations: {summary: 'Critical finding no-leader. Run `paxoskv health` for the remedy.'}
           - exp_labels: {job: paxoskv, kind: node-refused, member: "3", severity: critical}
             exp_annotations: {summary: 'Critical finding node-refused on node 3. Run `paxoskv health` for the remedy.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="stop-waiting",severity="warning",member="2"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="stop-waiting",severity="warning",member="2"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvStopWaiting
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, member: "2", severity: warning}
+            exp_annotations: {summary: 'Node 2 has waited for 15 minutes until it is safe to stop, so a rollout or drain is stuck.'}
+  # Instance a has each fault five times, and instance b fewer.
+  - interval: 1m
+    input_series:
+      - {series: 'process_start_time_seconds{job="paxoskv",instance="a"}', values: '0+0x30 1+1x4 5+0x9'}
+      - {series: 'process_start_time_seconds{job="paxoskv",instance="b"}', values: '0+0x30 1+1x2 3+0x9'}
+      - {series: 'paxoskv_tolerated_failures{job="paxoskv",instance="a"}', values: '1 -1 1 -1 1 -1 1 -1 1 -1 1+0x30'}
+      - {series: 'paxoskv_tolerated_failures{job="paxoskv",instance="b"}', values: '1 -1 1 -1 1 -1 1 -1 1+0x32'}
+    alert_rule_test:
+      - alertname: PaxoskvNodeRestarting
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a has restarted 5 times in 30 minutes.'}
+      - alertname: PaxoskvRecurringFault
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: critical, rule: PaxoskvNoQuorum}
+            exp_annotations: {summary: 'The condition of PaxoskvNoQuorum has begun 5 times in an hour on a.'}

@@ -8,8 +8,9 @@ import pytest
 import yaml
 from harness.monitoring import require_program
 
-from paxoskv.server.monitoring.findings import CERTIFICATE_WARNING_DAYS, CRITICAL, DAY_S, KINDS, list_findings
+from paxoskv.server.monitoring.findings import CRITICAL, DAY_S, KINDS, list_findings
 from paxoskv.server.monitoring.view import READY, Report, View
+from paxoskv.wire.security.tls import WARNING_DAYS_MAX
 from paxoskv.wire.vitals import Condition
 
 PROMETHEUS = Path(__file__).parents[3] / "deploy/prometheus"
@@ -17,7 +18,7 @@ RULES = PROMETHEUS / "alerts.yml"
 RULE_TESTS = Path(__file__).with_name("alerts_test.yml")
 GIB = 1 << 30
 MINUTES = 35
-EXPIRY = "certificate_expiry_timestamp_seconds"
+EXPIRY, WARNING = "certificate_expiry_timestamp_seconds", "certificate_warning_timestamp_seconds"
 
 # The series of a healthy node under load. A value is a constant, or a function of the minute.
 HEALTHY = {
@@ -40,6 +41,7 @@ HEALTHY = {
     "raft_term": 1,
     "restore_unfinished": 0,
     EXPIRY: 365 * DAY_S,
+    WARNING: None,  # As in release 0.4.0, which has only the expiry.
 }
 
 # The critical findings that have a rule of their own, with the series that accompany them.
@@ -67,12 +69,12 @@ def during(minutes, value, otherwise=None):
     return lambda minute: value if minute in minutes else otherwise
 
 
-def target(node, changes=None, down=(), undiscovered=()):
+def target(node, changes=None, down=(), undiscovered=(), starts=(), minutes=MINUTES):
     """Return a node's input series. Its scrapes fail in the minutes of `down`, and stop in those of `undiscovered`."""
 
     def series(selector, value, gaps):
         name, _, labels = selector.rstrip("}").partition("{")
-        samples = [None if at in gaps else value(at) if callable(value) else value for at in range(MINUTES + 1)]
+        samples = [None if at in gaps else value(at) if callable(value) else value for at in range(minutes + 1)]
         return {
             "series": f'{name}{{job="paxoskv",instance="n{node}",{labels}}}',
             "values": " ".join("stale" if each is None else str(each) for each in samples),
@@ -81,8 +83,16 @@ def target(node, changes=None, down=(), undiscovered=()):
     metrics = (HEALTHY | (changes or {})).items()
     return [
         series("up", during(down, 0, 1), undiscovered),
+        series("process_start_time_seconds", lambda at: sum(start <= at for start in starts), {*down, *undiscovered}),
         *[series(f"paxoskv_{selector}", value, {*down, *undiscovered}) for selector, value in metrics],
     ]
+
+
+def evaluate(directory, targets, *tests):
+    path, series = directory / "scenario.yml", [each for one in targets for each in one]
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": list(tests)}
+    path.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}))
+    promtool("test", "rules", path)
 
 
 @pytest.fixture
@@ -95,11 +105,7 @@ def expect(tmp_path):
             "eval_time": f"{MINUTES}m",
             "exp_samples": [{"labels": f'{{alertname="Paxoskv{name}"}}', "value": n} for name, n in alerts.items()],
         }
-        series = [each for one in targets for each in one]
-        test = {"interval": "1m", "input_series": series, "promql_expr_test": [fired]}
-        path = tmp_path / "scenario.yml"
-        path.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}))
-        promtool("test", "rules", path)
+        evaluate(tmp_path, targets, fired)
 
     return check
 
@@ -184,6 +190,110 @@ def test_the_low_disk_alert_agrees_with_the_finding(expect, size, free, is_low):
 
 @pytest.mark.parametrize(("margin_s", "is_expiring"), [(0, True), (60 * MINUTES, False)])
 def test_the_expiry_alert_agrees_with_the_finding(expect, margin_s, is_expiring):
-    end = CERTIFICATE_WARNING_DAYS * DAY_S + margin_s
+    end = WARNING_DAYS_MAX * DAY_S + margin_s
     assert finds("certificate-expiring", certificate_expires_at=end) == is_expiring
     expect([target(1, {EXPIRY: end}), target(2), target(3)], **({"CertificateExpiring": 1} if is_expiring else {}))
+
+
+@pytest.mark.parametrize(("warning_s", "is_expiring"), [(1, True), (60 * MINUTES, False)])
+def test_a_short_lived_certificate_is_expiring_only_from_its_warning_date(expect, warning_s, is_expiring):
+    end = 2 * DAY_S
+    assert finds("certificate-expiring", certificate_expires_at=end, certificate_warning_at=warning_s) == is_expiring
+    short_lived = target(1, {EXPIRY: end, WARNING: warning_s})
+    expect([short_lived, target(2), target(3)], **({"CertificateExpiring": 1} if is_expiring else {}))
+
+
+def test_an_unknown_time_without_a_quorum_fires_only_the_quorum_alert(expect):
+    expect([target(1, {"tolerated_failures": -1, "time_known": 0}), target(2), target(3)], NoQuorum=1)
+
+
+@pytest.mark.parametrize("nodes", [3, 9])
+def test_two_rolling_restarts_fire_nothing(expect, nodes):
+    """A pod leaves service discovery while it is replaced, and every node sees the margin fall."""
+    restarts = {node: [2 * node - 1, 2 * (node + nodes) - 1] for node in range(1, nodes + 1)}
+    seen = {
+        "members": nodes,
+        "tolerated_failures": during(range(1, 4 * nodes, 2), 0, 1),
+        finding("no-leader"): during(range(1, 4 * nodes, 2), 1),
+        'peer_up{peer="3"}': during(restarts[3], 0, 1),
+    }
+    expect([target(node, seen, undiscovered=at, starts=at) for node, at in restarts.items()])
+
+
+def test_a_move_that_keeps_pausing_and_resuming_has_not_stalled(expect):
+    expect([target(1, {"move_progress_ratio": lambda minute: minute // 8 / 10}), target(2), target(3)])
+
+
+def counter(minutes, step):
+    return lambda minute: step * sum(at <= minute for at in minutes)
+
+
+def slow(histogram, labels=""):
+    """Return a fault in which 100 observations a minute exceed the histogram's last bound, which is two seconds."""
+
+    def fault(minutes):
+        fast, further = counter(range(1, 999), 1000), counter(minutes, 100)
+        buckets = {"0.01": fast, "2": fast, "+Inf": fast} | dict.fromkeys(
+            ["2", "+Inf"], lambda at: fast(at) + further(at)
+        )
+        return {"changes": {f'{histogram}_bucket{{{labels}le="{le}"}}': count for le, count in buckets.items()}}
+
+    return fault
+
+
+def gauge(selector, value):
+    return lambda minutes: {"changes": {selector: during(minutes, value, HEALTHY.get(selector))}}
+
+
+# By rule: the arguments of `target` for a fault in given minutes. It affects one node, or all if the rule needs that.
+FAULTS = {
+    "NodeDown": lambda minutes: {"down": minutes},
+    "NodeRestarting": lambda minutes: {"starts": minutes},
+    "ClusterDown": lambda minutes: {"down": minutes},
+    "AllTargetsMissing": lambda minutes: {"undiscovered": minutes},
+    "TargetsMissing": lambda minutes: {"undiscovered": minutes},
+    "NoQuorum": gauge("tolerated_failures", -1),
+    "NoFaultTolerance": gauge("tolerated_failures", 0),
+    "PeerUnreachable": gauge('peer_up{peer="3"}', 0),
+    "DiskFailing": gauge('disk_state{state="hangs"}', 1),
+    "DiskAlmostFull": gauge("disk_available_bytes", GIB),
+    "SlowCommits": slow("commit_duration_seconds"),
+    "SlowRequests": slow("request_duration_seconds", 'operation="put",'),
+    "RequestsFailing": lambda minutes: {
+        "changes": {'requests_total{operation="put",result="unavailable"}': counter(minutes, 100)}
+    },
+    "MoveStalled": gauge("move_progress_ratio", 0.5),
+    "ClockWrong": gauge("clock_offset_seconds", 9),
+    "TimeUnknown": gauge("time_known", 0),
+    "FrequentElections": lambda minutes: {"changes": {"raft_term": counter(minutes, 1)}},
+    "CertificateExpiring": gauge(EXPIRY, DAY_S),
+    "CertificateExpired": gauge(EXPIRY, 0),
+    "CertificateRejected": gauge(finding("certificate-rejected", 1), 1),
+    "ConnectionsHigh": gauge(finding("connections-high", 1), 1),
+    "NodeIdsLow": gauge(finding("node-ids-low"), 1),
+    "StopWaiting": gauge(finding("stop-waiting", 1), 1),
+    "RestoreUnfinished": gauge("restore_unfinished", 1),
+    "CriticalFinding": gauge(finding("replica-differs", 1), 1),
+}
+
+
+def test_every_rule_has_a_fault_that_comes_and_goes():
+    assert {*FAULTS, "RecurringFault"} == set(re.findall(r"alert: Paxoskv(\w+)", RULES.read_text()))
+
+
+@pytest.mark.parametrize("rule", FAULTS)
+@pytest.mark.parametrize(("lasts", "period"), [(1, 2), (4, 7)], ids=["1 of 2 minutes", "4 of 7 minutes"])
+def test_a_fault_that_comes_and_goes_fires_an_alert_that_ends_after_it(tmp_path, rule, lasts, period):
+    fault = FAULTS[rule]([minute for minute in range(1, 60) if minute % period < lasts])
+    victims = (1, 2, 3) if rule in ("ClusterDown", "AllTargetsMissing") else (1,)
+    targets = [target(node, **(fault if node in victims else {}), minutes=125) for node in (1, 2, 3)]
+    alerts = [f'ALERTS{{alertstate="firing",{label}="Paxoskv{rule}"}}' for label in ("alertname", "rule")]
+    fired = " or ".join(f"group(last_over_time({each}[1h]))" for each in alerts)
+    # A move whose progress keeps changing has not stalled.
+    expected = [] if rule == "MoveStalled" else [{"labels": "{}", "value": 1}]
+    evaluate(
+        tmp_path,
+        targets,
+        {"expr": fired, "eval_time": "60m", "exp_samples": expected},
+        {"expr": "ALERTS", "eval_time": "125m", "exp_samples": []},
+    )
