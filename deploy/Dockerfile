@@ -11,21 +11,29 @@ RUN python3 -m venv /opt/paxoskv && /opt/paxoskv/bin/pip install dist/paxoskv-*.
 FROM python:3.13-slim
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/paxoskv paxoskv
 COPY --from=build /opt/paxoskv /opt/paxoskv
-ENV PATH=/opt/paxoskv/bin:$PATH
+# This command takes its default endpoints from /etc/paxoskv/cluster.toml, and its CA from PAXOSKV_TLS_DIR.
+COPY deploy/paxoskv.sh /opt/paxoskv/wrapper/paxoskv
+ENV PATH=/opt/paxoskv/wrapper:/opt/paxoskv/bin:$PATH
 ENV PAXOSKV_DATA=/var/lib/paxoskv/data
-ENV PAXOSKV_LISTEN_CLIENT=0.0.0.0:7401
-ENV PAXOSKV_LISTEN_PEER=0.0.0.0:7501
-ENV PAXOSKV_LISTEN_HTTP=0.0.0.0:7601
-ENV PAXOSKV_GATEWAY_LISTEN_HTTP=0.0.0.0:7601
-ENV PAXOSKV_ENDPOINTS=127.0.0.1:7401
+# [::] is every IPv4 and IPv6 address, or every IPv4 address if the kernel has no IPv6.
+ENV PAXOSKV_LISTEN_CLIENT=[::]:7401
+ENV PAXOSKV_LISTEN_PEER=[::]:7501
+ENV PAXOSKV_LISTEN_HTTP=[::]:7601
+ENV PAXOSKV_GATEWAY_LISTEN_HTTP=[::]:7601
 USER 10001:10001
+# Commands such as `paxoskv backup FILE` write here, where they cannot fill the node's volume.
+WORKDIR /tmp
 VOLUME /var/lib/paxoskv
 EXPOSE 7401 7501 7601
-# A gateway has no /readyz/node, so it is asked for /readyz.
+# A gateway has no /readyz/node, so it is asked for /readyz. With --http-tls, the port answers plain HTTP with 400. The
+# check then uses HTTPS, without verifying the certificate, which need not name the loopback address.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
-    CMD ["python", "-c", "from http.client import HTTPConnection; \
-get = lambda path: (http := HTTPConnection('127.0.0.1:7601')).request('GET', path) or http.getresponse().status; \
-status = get('/readyz/node'); \
-raise SystemExit((get('/readyz') if status == 404 else status) != 200)"]
+    CMD ["python", "-c", "import http.client, ssl; \
+plain = http.client.HTTPConnection('127.0.0.1:7601'); \
+secure = http.client.HTTPSConnection('127.0.0.1:7601', context=ssl._create_unverified_context()); \
+get = lambda port, path: port.close() or port.request('GET', path) or port.getresponse().status; \
+port = secure if get(plain, '/livez') == 400 else plain; \
+status = get(port, '/readyz/node'); \
+raise SystemExit((get(port, '/readyz') if status == 404 else status) != 200)"]
 ENTRYPOINT ["paxoskv"]
 CMD ["serve"]

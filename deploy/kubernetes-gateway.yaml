@@ -37,7 +37,7 @@ spec:
               value: 127.0.0.1:7701
             # Probes come from outside the pod. This port serves no data.
             - name: PAXOSKV_GATEWAY_LISTEN_HTTP
-              value: 0.0.0.0:7601
+              value: "[::]:7601"
           ports:
             - {name: gateway-http, containerPort: 7601}
           # /livez does not depend on the cluster. There is no readiness probe, because an outage of the cluster would

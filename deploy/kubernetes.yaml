@@ -1,4 +1,5 @@
 # Three nodes. Set the image, then: kubectl apply -f deploy/kubernetes.yaml
+# Before you apply this over the manifest of release 0.4.0 or earlier, read docs/guides/kubernetes.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -64,6 +65,27 @@ spec:
     matchLabels:
       app.kubernetes.io/name: paxoskv
 ---
+# When all running pods have been told to stop, they read the StatefulSet to learn whether it is being deleted.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: paxoskv
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: paxoskv
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [paxoskv], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: paxoskv
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: paxoskv}
+subjects:
+  - {kind: ServiceAccount, name: paxoskv}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -73,7 +95,6 @@ spec:
   replicas: 3
   # Readiness needs a quorum, so an ordered start would wait for the first pod forever.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
   selector:
     matchLabels:
       app.kubernetes.io/name: paxoskv
@@ -85,10 +106,13 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7601"
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: paxoskv
       # Service links would add unrelated PAXOSKV_ variables.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 30
+      # Seven days. A deleted pod keeps serving until its stop costs no quorum, and is killed after this time.
+      terminationGracePeriodSeconds: 604800
+      # As process 1, a node would lose a SIGTERM that arrives while Python starts, and run for all that time.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -117,19 +141,24 @@ spec:
                 fieldRef: {fieldPath: metadata.name}
             - name: PAXOSKV_REJOIN
               value: "1"
+            # The node itself delays its stop, so it needs no preStop hook. See docs/guides/kubernetes.md.
+            - name: PAXOSKV_STOP_WHEN_SAFE
+              value: "1"
           ports:
             - {name: client, containerPort: 7401}
             - {name: peer, containerPort: 7501}
             - {name: http, containerPort: 7601}
-          # The HTTP port opens after recovery.
+          # The HTTP port opens after recovery. A node that fails this probe or the next is hung, and gets no long wait.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 2
             failureThreshold: 300
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: {path: /livez, port: http}
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: {path: /readyz/node, port: http}
             periodSeconds: 5

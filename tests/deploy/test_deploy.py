@@ -8,6 +8,7 @@ import sys
 
 import pytest
 from harness.deployment import (
+    ACCOUNT,
     BUDGET,
     COMPOSE,
     CONFIG_MAP,
@@ -16,6 +17,8 @@ from harness.deployment import (
     FOUNDERS,
     HEADLESS,
     POD,
+    ROLE,
+    ROLE_BINDING,
     SERVICE,
     STATEFUL_SET,
     UNIT,
@@ -77,13 +80,27 @@ def test_the_installed_nodes_do_not_override_those_of_a_given_file(tmp_path, com
     assert output.partition("|")[0] == expected
 
 
-def run_installed_command(tmp_path, file, given, *arguments):
-    """Return the endpoints and the arguments that the wrapper passes on."""
+@pytest.mark.parametrize(
+    ("command", "variables", "expected"),
+    [
+        ("health", {}, "unset"),
+        ("health", {"PAXOSKV_TLS_DIR": "/tls"}, "/tls/ca.crt"),
+        ("health", {"PAXOSKV_TLS_DIR": "/tls", "PAXOSKV_TLS_CA": "other.crt"}, "other.crt"),
+        ("serve", {"PAXOSKV_TLS_DIR": "/tls"}, "unset"),
+    ],
+)
+def test_the_installed_command_trusts_the_ca_of_the_node_whose_variables_it_has(tmp_path, command, variables, expected):
+    output = run_installed_command(tmp_path, None, "", command, shown="PAXOSKV_TLS_CA", **variables)
+    assert output == f"{expected}|{command}|"
+
+
+def run_installed_command(tmp_path, file, given, *arguments, shown="PAXOSKV_ENDPOINTS", **variables):
+    """Return one variable and the arguments that the wrapper passes on."""
     script = (DEPLOY / "paxoskv.sh").read_text().replace("/etc/paxoskv/", "").replace("/opt/paxoskv/bin/", "sh ")
-    (tmp_path / "paxoskv").write_text('printf "%s|" "${PAXOSKV_ENDPOINTS-unset}" "$@"')
+    (tmp_path / "paxoskv").write_text(f'printf "%s|" "${{{shown}-unset}}" "$@"')
     if file is not None:
         (tmp_path / "cluster.toml").write_text(file)
-    environment = {"PATH": os.environ["PATH"]} | ({"PAXOSKV_ENDPOINTS": given} if given else {})
+    environment = {"PATH": os.environ["PATH"], **variables} | ({"PAXOSKV_ENDPOINTS": given} if given else {})
     command = ["sh", "-c", script, "paxoskv", *arguments]
     return subprocess.check_output(command, cwd=tmp_path, env=environment, stderr=subprocess.STDOUT, text=True)
 
@@ -93,13 +110,18 @@ def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_
     assert "gcc" in compiler.split()
     assert install == [command.text for command in COMMANDS if command.matches("deploy", "^make wheel|pip install")]
     assert BUILD_STAGE.split()[0] == FINAL_STAGE.split()[0], "the wheel needs the Python that built it"
-    assert re.findall("^COPY (.*)", FINAL_STAGE, re.MULTILINE) == ["--from=build /opt/paxoskv /opt/paxoskv"]
+    assert re.findall("^COPY (.*)", FINAL_STAGE, re.MULTILINE) == [
+        "--from=build /opt/paxoskv /opt/paxoskv",
+        "deploy/paxoskv.sh /opt/paxoskv/wrapper/paxoskv",
+    ]
     assert "apt-get" not in FINAL_STAGE
 
 
 def test_make_wheel_starts_from_the_files_of_the_image_and_asks_for_a_compiler(tmp_path):
     copied = [name for line in re.findall("^COPY (.*)", BUILD_STAGE, re.MULTILINE) for name in line.split()[:-1]]
-    assert set(copied) == set(re.findall("^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE))
+    assert {*copied, "deploy/paxoskv.sh"} == set(
+        re.findall("^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
+    )
     for name in copied:
         source = DEPLOY.parent / name
         (shutil.copytree if source.is_dir() else shutil.copy)(source, tmp_path / name)
@@ -134,6 +156,20 @@ def test_the_manifest_separates_the_pods_keeps_clients_on_one_and_lets_hosts_dra
     assert (spread["minDomains"], spread["whenUnsatisfiable"]) == (STATEFUL_SET["spec"]["replicas"], "DoNotSchedule")
     assert SERVICE["spec"]["sessionAffinity"] == "ClientIP"
     assert BUDGET["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
+
+
+def test_pods_wait_until_it_is_safe_to_stop_and_may_read_only_their_own_set():
+    spec, [container] = POD["spec"], POD["spec"]["containers"]
+    assert {"name": "PAXOSKV_STOP_WHEN_SAFE", "value": "1"} in container["env"]
+    assert (spec["terminationGracePeriodSeconds"], spec["shareProcessNamespace"]) == (7 * 86400, True)
+    assert [container[probe]["terminationGracePeriodSeconds"] for probe in ("startupProbe", "livenessProbe")] == [
+        30,
+        30,
+    ]
+    assert spec["serviceAccountName"] == ACCOUNT["metadata"]["name"] == ROLE_BINDING["subjects"][0]["name"]
+    assert ROLE_BINDING["roleRef"]["name"] == ROLE["metadata"]["name"]
+    [rule] = ROLE["rules"]
+    assert (rule["resourceNames"], rule["verbs"]) == ([STATEFUL_SET["metadata"]["name"]], ["get"])
 
 
 def test_data_survives_when_each_pod_in_turn_loses_its_volume(hosts):

@@ -14,7 +14,9 @@ import subprocess
 import pytest
 from harness import members
 from harness.deployment import DEPLOY, FOUNDERS, IMAGE_VARIABLES, Kubernetes, Systemd, image_command, run_compose
+from harness.examples import commands
 from harness.guides import COMMANDS
+from harness.manual import example
 from harness.monitoring import fetch, require_program
 from harness.waiting import eventually
 
@@ -28,6 +30,8 @@ NOT_RUN = {
     ("scale", r"^chown "): "needs the user from useradd",
 }
 FOLLOWED = []
+KUBERNETES = "docs/guides/kubernetes.md"
+COMPOSE = "docs/guides/compose.md"
 
 
 def matching(guide, pattern):
@@ -223,39 +227,33 @@ def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, stand
     assert read_keys(hosts) == expected
 
 
-@follows(
-    deploy=("deploy", r"^kubectl "),
-    replace=("scale", r"^kubectl delete .*paxoskv-2"),
-    wait=("scale", r"^kubectl rollout "),
-    grow=("scale", r"^kubectl (set env|rollout|scale .*=4)"),
-    shrink=("scale", r"^kubectl (scale .*=3|delete .*paxoskv-3)"),
-)
-def test_pods_are_replaced_added_and_removed(steps, hosts):
-    def kubectl(lines):
-        for line in lines:
+def test_pods_are_replaced_added_and_removed(hosts):
+    def follow(block):
+        for line in commands(block):
             kubernetes.run(line)
 
-    kubernetes, replace = Kubernetes(hosts), steps.replace + steps.wait[-1:]
-    kubectl(steps.deploy)
+    kubernetes, replace = Kubernetes(hosts), example(KUBERNETES, "delete pvc data-paxoskv-2")
+    follow(example(KUBERNETES, "paxoskv-0 -- paxoskv health"))
     expected = write_keys(hosts)
-    kubectl(replace)
+    follow(replace)
     settle(hosts, 1, 2, 4)
-    kubectl(steps.grow)
+    follow(example(KUBERNETES, "PAXOSKV_JOIN=paxoskv:7401"))
+    follow(example(KUBERNETES, "--replicas=4"))
     settle(hosts, 1, 2, 4, 5)
-    kubectl([line.replace("paxoskv-2", "paxoskv-3") for line in replace])
+    follow(replace.replace("paxoskv-2", "paxoskv-3"))
     settle(hosts, 1, 2, 4, 6)
     hosts.run("paxoskv member remove 6")
     assert hosts.exit_code(3) == 0
-    kubectl(steps.shrink)
+    for line in commands(example(KUBERNETES, "member remove"))[1:]:
+        kubernetes.run(line)
     assert read_keys(hosts) == expected
 
 
-@follows(compose=("deploy", r"^docker compose "), replace=("scale", r"^docker "))
-def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
-    for line in steps.compose:
+def test_compose_services_are_healthy_only_with_a_quorum(hosts):
+    for line in commands(example(COMPOSE, "up --build")):
         run_compose(hosts, line)
     settle(hosts, 1, 2, 3)
-    for line in steps.replace:
+    for line in commands(example(COMPOSE, "volume rm")):
         run_compose(hosts, line)
     settle(hosts, 1, 2, 4)
     wait_for_success(hosts, image_command("HEALTHCHECK"), IMAGE_VARIABLES)

@@ -62,7 +62,7 @@ FAULT_TESTS = ["tests/docs/test_recipes_under_faults.py", "tests/docs/test_recip
 
 # Patterns for the pages that have no code for applications, and what they have instead.
 NO_RECIPES = {
-    r"guides/(backup|deploy|hosts|recover|scale|secure|tune|upgrade)": "an operator's commands",
+    r"guides/(backup|compose|deploy|hosts|kubernetes|recover|scale|secure|tune|upgrade)": "an operator's commands",
     r"reference/(configuration|replacement)": "an operator's commands and settings",
     r"guides/(animate-a-trace|check-a-history|check-transactions|compare|verify|write-a-model)": "the lab's tools",
     r"guides/test": "tests that inject their own faults",

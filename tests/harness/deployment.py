@@ -1,7 +1,8 @@
 """Runs the files in deploy/ as local processes, with stand-ins for systemd, Kubernetes and Compose.
 
 Only what a container or machine would provide is substituted: each host gets a directory for its absolute paths, and
-loopback ports for its addresses. Host N is `paxoskv-N` or 10.0.0.N+1.
+loopback ports for its addresses. Host N is `paxoskv-N` or 10.0.0.N+1. This is quick enough for CI;
+tests/kubernetes runs the real image and the real controllers.
 """
 
 import contextlib
@@ -29,13 +30,14 @@ UNIT = (DEPLOY / "paxoskv.service").read_text()
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")
 IMAGE_VARIABLES = dict(re.findall(r"^ENV (PAXOSKV_\w+)=(.*)", DOCKERFILE, re.MULTILINE))
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
-CONFIG_MAP, HEADLESS, SERVICE, BUDGET, STATEFUL_SET = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+_OBJECTS = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+CONFIG_MAP, HEADLESS, SERVICE, BUDGET, ACCOUNT, ROLE, ROLE_BINDING, STATEFUL_SET = _OBJECTS
 POD = STATEFUL_SET["spec"]["template"]
 [CONTAINER] = POD["spec"]["containers"]
 MOUNTS = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}
 _TIMEOUT_S = 90
 _ADDRESS = re.compile(
-    r"(?:paxoskv-(?P<name>\d)[\w.-]*|10\.0\.0\.(?P<ip>\d)|(?P<service>paxoskv)|0\.0\.0\.0|127\.0\.0\.1)"
+    r"(?:paxoskv-(?P<name>\d)[\w.-]*|10\.0\.0\.(?P<ip>\d)|(?P<service>paxoskv)|\[::\]|0\.0\.0\.0|127\.0\.0\.1)"
     r"(?P<separator>[:-])(?P<port>7[456]0\d)\b"
 )
 
@@ -172,7 +174,7 @@ class Kubernetes:
             case ["rollout", "status", target] if target == name:
                 self._wait_for_probes()
             case ["exec", pod, "--", *command]:
-                hosts.run(shlex.join(command), self._ordinal(pod), self._variables(self._ordinal(pod)))
+                run_in_container(hosts, self._ordinal(pod), command, self._variables(self._ordinal(pod)))
             case ["scale", target, replicas] if target == name:
                 self._scale(int(replicas.removeprefix("--replicas=")))
             case ["set", "env", target, *assignments] if target == name:
@@ -229,10 +231,19 @@ class Kubernetes:
             self._hosts.wait_ready(port=ports[request["port"]], path=request["path"])
 
 
+def run_in_container(hosts, host, command, variables):
+    """Run a `paxoskv` command through the image's wrapper."""
+    assert command[0] == "paxoskv"
+    hosts.write(host, "/usr/local/bin/paxoskv", (DEPLOY / "paxoskv.sh").read_text())
+    hosts.run(shlex.join(["sh", "/usr/local/bin/paxoskv", *command[1:]]), host, variables)
+
+
 def run_compose(hosts, line):
     """Run a `docker compose` command."""
     services = COMPOSE["services"]
-    match shlex.split(line.removeprefix("docker compose -f deploy/compose.yaml ")):
+    match shlex.split(line.removeprefix("docker compose ")):
+        case ["export", "COMPOSE_FILE=deploy/compose.yaml"]:
+            pass
         case ["up", "--build", "--wait"] | ["up", "--wait"]:
             for host, service in enumerate(services.values()):
                 if host in hosts.processes:
@@ -250,6 +261,7 @@ def run_compose(hosts, line):
             host = [volume for volume, _ in mounts].index(name)
             shutil.rmtree(hosts.path(host, mounts[host][1]))
         case ["exec", name, *command]:
-            hosts.run(shlex.join(command), list(services).index(name), IMAGE_VARIABLES | services[name]["environment"])
+            variables = IMAGE_VARIABLES | services[name]["environment"]
+            run_in_container(hosts, list(services).index(name), command, variables)
         case _:
             raise AssertionError(f"{line} has no stand-in")
