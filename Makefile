@@ -57,7 +57,7 @@ ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
 	record-times test-newest has-newest-python has-release-tools \
-	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine soak clean
+	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -74,6 +74,7 @@ help:
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
 	@echo "make test-machine  follow the systemd guide and cut the power on an emulated machine; needs root and qemu"
+	@echo "make test-kubernetes  build the image, and follow the Kubernetes and Compose guides; needs root and buildah"
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
@@ -184,6 +185,10 @@ test-hosts: bytecode
 # Emulation is slow, and the first run downloads Debian, so a test gets longer before it counts as hung.
 test-machine: bytecode
 	$(BIN)/python -m pytest tests/machine --capture no --verbose -o faulthandler_timeout=3600
+
+# The first run builds two images and downloads Kubernetes, so a test gets longer before it counts as hung.
+test-kubernetes: bytecode
+	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --verbose -rP -o faulthandler_timeout=3600
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)

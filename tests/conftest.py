@@ -15,8 +15,8 @@ pytest_plugins = [
     f"harness.{name}"
     for name in ("cpu_time", "failed_seed", "fork_server", "shared", "steady_clock", "tiers", "scheduling")
 ]
-# These need root, so they run only when they are named, as by `make test-hosts` and `make test-machine`.
-collect_ignore = ["hosts", "machine"]
+# These need root, so they run only when they are named, as by `make test-hosts`.
+collect_ignore = ["hosts", "kubernetes", "machine"]
 
 # The same examples in every run, and no deadline that a busy machine could miss.
 hypothesis.settings.register_profile(

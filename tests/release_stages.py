@@ -26,7 +26,7 @@ _TOP_LEVEL = "tests/test_"
 _FOLDERS = ("tests/sim/system/", "tests/sim/", "tests/check/", "tests/server/", "tests/client/", "tests/cli/")
 _FOLDERS += ("tests/compat/", "tests/tools/", "tests/docs/", "tests/comparison/", "tests/deploy/", _TOP_LEVEL, "tests/")
 # No stage runs these.
-_NEED_ROOT = ("tests/hosts/", "tests/machine/")
+_NEED_ROOT = ("tests/hosts/", "tests/kubernetes/", "tests/machine/")
 _COMPILED_TESTS = ("tests/compiled/", "tests/server/", "tests/storage/", "tests/wire/", "tests/core/cluster/")
 _COMPILED_TESTS += ("tests/tools/local/", "tests/cli/data/")
 # Prose and figures, as opposed to code and test data.

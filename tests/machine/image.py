@@ -3,8 +3,6 @@
 Debian and the dependencies' wheels are downloaded once, into the cache. Everything else is done again in each run.
 """
 
-import fcntl
-import hashlib
 import os
 import platform
 import shutil
@@ -14,6 +12,7 @@ import tomllib
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.downloads import cached, check
 from harness.examples import commands
 from harness.manual import REPOSITORY, example
 
@@ -64,13 +63,6 @@ def find_missing_requirement():
     return None
 
 
-def check(*command, codes=(0,), **options):
-    """Run a program on the host, and return its output."""
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
-    assert done.returncode in codes, f"{command} exited with {done.returncode}:\n{done.stdout[-4000:]}"
-    return done.stdout
-
-
 def build_image(directory):
     root, image = directory / "root", Image(directory / "kernel", directory / "disk.img")
     check("cp", "--archive", _debian(), root)
@@ -107,26 +99,13 @@ def _debian():
             unused.unlink()
         (root / "etc/resolv.conf").write_text("")
 
-    return _cached("debian", [_SUITE, _GUEST_PACKAGES], download)
+    return cached(CACHE, "debian", [_SUITE, _GUEST_PACKAGES], download)
 
 
 def _dependency_wheels():
     requirements = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["dependencies"]
     arguments = ["--only-binary=:all:", f"--python-version={_PYTHON}", *[f"--platform={name}" for name in _PLATFORMS]]
     arguments += requirements
-    return _cached("wheels", arguments, lambda to: check(sys.executable, "-m", "pip", "download", "-d", to, *arguments))
-
-
-def _cached(name, inputs, download):
-    """Return the cache's directory for these inputs. It gets its name only once `download` has filled it."""
-    entry = CACHE / f"{name}-{hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]}"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / f"{name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not entry.exists():
-            print(f"\ndownloading {name} into {CACHE} ...", flush=True)
-            partial = entry.with_suffix(".partial")
-            shutil.rmtree(partial, ignore_errors=True)
-            download(partial)
-            partial.rename(entry)
-    return entry
+    return cached(
+        CACHE, "wheels", arguments, lambda to: check(sys.executable, "-m", "pip", "download", "-d", to, *arguments)
+    )

@@ -9,9 +9,9 @@ import shutil
 
 import pytest
 from harness.deployment import BIN
+from harness.downloads import check
 from machine.clients import Load, find_lost, wait_for_reply
 from machine.drive import Drive
-from machine.image import check
 from machine.qemu import GUEST, WAIT_S_MAX, Machine, running, wait_for
 
 WRITES = 1000

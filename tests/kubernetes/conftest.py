@@ -1,0 +1,64 @@
+"""Tests of the image, the Compose file and the Kubernetes manifest. Only `make test-kubernetes` runs them."""
+
+import contextlib
+import ctypes
+import os
+
+import pytest
+from compat.release import FIFTH
+from kubernetes import images
+from kubernetes.containers import ContainerNetwork
+from kubernetes.shell import Shell
+
+
+def pytest_configure():
+    if problem := images.find_missing_requirement():
+        raise pytest.UsageError(f"the tests in tests/kubernetes cannot run: {problem}")
+
+
+@pytest.fixture(scope="session")
+def image():
+    return images.build_checkout()
+
+
+@pytest.fixture(scope="session")
+def released_image():
+    return images.build_release(FIFTH)
+
+
+@pytest.fixture
+def ipv6():
+    """Whether the network has only IPv6. A test overrides this with a parameter."""
+    return False
+
+
+@pytest.fixture
+def network(tmp_path, ipv6, image, released_image):
+    """A network with the host "operator", in which this thread then runs. The builds need the machine's network."""
+    (tmp_path / "hosts").mkdir()
+    with ContainerNetwork(tmp_path / "hosts", ipv6) as network:
+        network.start_switch()
+        with _in_network_of(network.add_host("operator")):
+            yield network
+
+
+@pytest.fixture
+def shell(tmp_path, network):
+    with Shell(tmp_path) as shell:
+        yield shell
+
+
+@contextlib.contextmanager
+def _in_network_of(host):
+    """Move this thread, and so all threads and processes that it starts, into a host's network namespace."""
+
+    def enter(namespace):
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+    with open("/proc/thread-self/ns/net") as own, open(f"/proc/{host.pid}/ns/net") as other:
+        enter(other)
+        try:
+            yield
+        finally:
+            enter(own)

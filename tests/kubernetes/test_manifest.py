@@ -1,0 +1,321 @@
+"""Follows docs/guides/kubernetes.md on real controllers, under a load that checks every acknowledged write."""
+
+import json
+import os
+import re
+import signal
+import time
+
+import pytest
+from compat.release import FIFTH
+from harness.downloads import check
+from harness.examples import commands, is_shown, transcript
+from harness.manual import REPOSITORY, example
+from harness.waiting import eventually
+from kubernetes import images
+from kubernetes.control_plane import ControlPlane
+from kubernetes.kubelet import Kubelet
+from kubernetes.load import Load
+
+PAGE = "docs/guides/kubernetes.md"
+VERSIONS = os.environ.get("KUBERNETES_VERSIONS", "1.33.4 1.34.3").split()
+MANIFEST = "deploy/kubernetes.yaml"
+[IMAGE] = re.findall(r"image: (\S+)", (REPOSITORY / MANIFEST).read_text())
+RELEASED_IMAGE = "paxoskv:released"
+PODS = ["paxoskv-0", "paxoskv-1", "paxoskv-2"]
+WAIT = "kubectl rollout status statefulset/paxoskv"
+HOLD_S = 15
+"""How long a pod must stay. That is longer than a node waits once it has no quorum."""
+
+DEPLOY = example(PAGE, "paxoskv-0 -- paxoskv health")
+RESTART = example(PAGE, "rollout restart")
+DRAIN, UNCORDON = commands(example(PAGE, "kubectl drain"))
+REPLACE = example(PAGE, "delete pvc data-paxoskv-2")
+LET_PODS_JOIN = example(PAGE, "PAXOSKV_JOIN=paxoskv:7401")
+GROW = example(PAGE, "--replicas=4")
+BACK_UP = example(PAGE, "paxoskv backup")
+START_EMPTY = example(PAGE, "delete pvc -l")
+RESTORE = example(PAGE, "cat > monday.backup'")
+DELETE = example(PAGE, "kubectl delete -f")
+
+
+class Cluster:
+    def __init__(self, shell, kubelet, load):
+        self.shell, self.kubelet, self.load, self.run = shell, kubelet, load, shell.run
+
+    def deploy(self):
+        self.run(DEPLOY)
+        self.wait_for_members(1, 2, 3)
+        self.load.start()
+        self.kubelet.fewest_running = 3
+
+    def use_released_manifest(self):
+        """Put the manifest and image of 0.4.0 into the clone, and return the function that undoes this."""
+        path, released = self.shell.directory / MANIFEST, check("git", "show", f"{FIFTH}:{MANIFEST}", cwd=REPOSITORY)
+        current = path.read_text()
+        path.write_text(re.sub(r"image: \S+", f"image: {RELEASED_IMAGE}", released))
+        return lambda: path.write_text(current)
+
+    def until(self, condition):
+        return eventually(lambda: self.kubelet.check() or condition(), timeout_s=180, interval_s=0.2)
+
+    def health(self):
+        output = self.run("kubectl exec paxoskv-1 -- paxoskv health --json 2>/dev/null", code=None)
+        return json.loads(output or "{}")
+
+    def wait_for_members(self, *ids):
+        """Wait until exactly these nodes are members, and nothing is wrong."""
+
+        def is_settled():
+            health = self.health()
+            return [each["node"] for each in health.get("members", ())] == [*ids] and not health["findings"]
+
+        eventually(lambda: self.kubelet.check() or is_settled(), timeout_s=180, interval_s=2)
+
+    def uids(self):
+        return {name: pod.uid for name, pod in self.kubelet.pods.items()}
+
+    def break_pod(self, name):
+        """Kill a pod's container. It cannot start again until the pod has another memory limit."""
+        pod = self.kubelet.pods[name]
+        self.kubelet.too_little_memory.add((name, pod.memory))
+        pod.container.signal(signal.SIGKILL)
+        self.until(lambda: not pod.is_running)
+
+    def check_that_pods_wait(self, *names):
+        """The pods must be deleted, and yet go on serving."""
+        pods = [self.kubelet.pods[name] for name in names]
+        self.until(lambda: all(pod.is_terminating for pod in pods))
+        time.sleep(HOLD_S)
+        self.load.wait_for_writes()
+        assert all(pod.is_running for pod in pods)
+
+    def check_gone(self):
+        self.until(lambda: not self.kubelet.api.list("pods"))
+
+    def finish(self):
+        self.load.finish()
+        assert self.kubelet.fewest_running >= 2, "a majority of the pods was down"
+
+
+@pytest.fixture(scope="session", params=VERSIONS)
+def programs(request):
+    return images.install(f"kubernetes-server={request.param}", f"kubernetes-client={request.param}", "etcd")
+
+
+@pytest.fixture
+def cluster(programs, network, shell, image, released_image, tmp_path):
+    api, clients = ControlPlane(programs, network.hosts["operator"]), network.add_host("clients")
+    (directory := tmp_path / "pods").mkdir()
+    with Kubelet(api, network, directory, {IMAGE: image, RELEASED_IMAGE: released_image}, clients) as kubelet:
+        real = f'exec {programs / "kubectl"} --kubeconfig={api.kubeconfig} "$@"'
+        shell.add_program("kubectl", f'[ "$1" = exec ] || {real}\n{shell.serve(kubelet.exec)}')
+        for _ in PODS:
+            kubelet.add_host()
+        yield Cluster(shell, kubelet, Load(clients, ",".join(f"{pod}.paxoskv-nodes:7401" for pod in PODS)))
+
+
+def set_memory(limit):
+    return f"kubectl set resources statefulset/paxoskv --limits=memory={limit}"
+
+
+@pytest.mark.parametrize("ipv6", [False, True], ids=["ipv4", "ipv6"])
+def test_a_cluster_is_created_restarted_deleted_and_brought_back(cluster):
+    cluster.deploy()
+    before = cluster.uids()
+    cluster.run(RESTART)
+    assert set(before.values()).isdisjoint(cluster.uids().values())
+    before = cluster.uids()
+    cluster.run("kubectl delete pod --all")
+    cluster.run(WAIT)
+    assert set(before.values()).isdisjoint(cluster.uids().values())
+    cluster.finish()
+
+    cluster.run(DELETE)
+    cluster.check_gone()
+    cluster.run(DEPLOY)
+    cluster.load.check()
+
+
+def test_the_manifest_of_0_4_0_loses_its_quorum_in_a_rollout_with_a_pod_down(cluster):
+    """This shows that the next test can fail."""
+    cluster.use_released_manifest()
+    cluster.deploy()
+    cluster.break_pod("paxoskv-0")
+    cluster.run(set_memory("2Gi"))
+    cluster.until(lambda: cluster.kubelet.fewest_running == 1)
+
+
+def test_a_rollout_waits_for_a_pod_that_is_down_until_that_has_the_new_template(cluster):
+    cluster.deploy()
+    cluster.break_pod("paxoskv-0")
+    cluster.run(set_memory("2Gi"))
+    cluster.check_that_pods_wait("paxoskv-2")
+    [(command, shown)] = transcript(example(PAGE, "waits until it is safe to stop"))
+    assert is_shown(shown, cluster.run(command, code=1))
+    cluster.run(example(PAGE, "kubectl delete pod paxoskv-0"))
+    cluster.run(WAIT)
+    assert [pod.memory for pod in cluster.kubelet.pods.values()] == ["2Gi"] * 3
+    cluster.finish()
+
+
+def test_a_second_change_of_the_template_costs_no_quorum_although_it_deletes_all_running_pods(cluster):
+    cluster.deploy()
+    cluster.break_pod("paxoskv-0")
+    cluster.run("kubectl delete pod paxoskv-1 --wait=false")
+    cluster.run(set_memory("2Gi"))
+    cluster.check_that_pods_wait("paxoskv-1", "paxoskv-2")
+    cluster.run("kubectl delete pod paxoskv-0")
+    cluster.run(WAIT)
+    cluster.finish()
+
+
+def test_a_rollout_waits_while_a_peer_dials_the_old_address_of_a_ready_pod(cluster):
+    cluster.deploy()
+    cluster.kubelet.stale_names.add("paxoskv-0")
+    rollout = cluster.shell.start(RESTART)
+    cluster.check_that_pods_wait("paxoskv-1")
+    assert "the remaining nodes do not all reach each other" in cluster.kubelet.pods["paxoskv-1"].log.read_text()
+    cluster.kubelet.stale_names.clear()
+    cluster.shell.finish(rollout)
+    cluster.finish()
+
+
+def test_a_template_that_cannot_start_stops_one_pod_and_is_undone(cluster):
+    cluster.deploy()
+    before = cluster.uids()
+    cluster.run("kubectl set env statefulset/paxoskv PAXOSKV_CACHE_BYTES=plenty")
+    cluster.until(lambda: any(pod.starts > 2 for pod in cluster.kubelet.pods.values()))
+    assert [name for name in PODS if cluster.uids()[name] != before[name]] == ["paxoskv-2"]
+    cluster.run(example(PAGE, "rollout undo"))
+    cluster.run(WAIT)
+    cluster.finish()
+
+
+def test_drains_wait_for_each_other_and_for_a_pod_that_is_ready_but_cannot_stand_in(cluster):
+    def drain(pod):
+        return DRAIN.replace("host-2", hosts[pod])
+
+    cluster.deploy()
+    hosts = {name: pod.spec["nodeName"] for name, pod in cluster.kubelet.pods.items()}
+    cluster.kubelet.stale_names.add("paxoskv-0")
+    cluster.run(drain("paxoskv-2"))
+    second = cluster.shell.start(drain("paxoskv-1"))
+    time.sleep(HOLD_S)
+    assert not cluster.kubelet.pods["paxoskv-1"].is_terminating, "the disruption budget refuses the eviction"
+    cluster.run(UNCORDON.replace("host-2", hosts["paxoskv-2"]))
+    cluster.check_that_pods_wait("paxoskv-1")
+    cluster.kubelet.stale_names.clear()
+    cluster.shell.finish(second)
+    cluster.kubelet.add_host()
+    cluster.run(WAIT)
+    assert cluster.kubelet.pods["paxoskv-1"].spec["nodeName"] == "host-3"
+    cluster.finish()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        DELETE,
+        "kubectl delete statefulset/paxoskv --cascade=foreground",
+        "kubectl scale statefulset/paxoskv --replicas=0",
+    ],
+    ids=["the manifest", "the set", "its replicas"],
+)
+def test_deleting_ends_although_a_pod_is_down_and_a_rollout_waits(cluster, command):
+    cluster.deploy()
+    cluster.break_pod("paxoskv-0")
+    cluster.run(set_memory("2Gi"))
+    cluster.until(lambda: "waiting to stop" in cluster.kubelet.pods["paxoskv-2"].log.read_text())
+    cluster.load.finish()
+    cluster.run(command)
+    cluster.check_gone()
+
+
+def test_sigint_stops_a_pod_that_waits(cluster):
+    cluster.deploy()
+    cluster.break_pod("paxoskv-0")
+    pod = cluster.kubelet.pods["paxoskv-2"]
+    cluster.run("kubectl delete pod paxoskv-2 --wait=false")
+    cluster.until(lambda: "waiting to stop" in pod.log.read_text())
+    cluster.run(example(PAGE, "kill -INT"))
+    cluster.until(lambda: cluster.uids().get("paxoskv-2", pod.uid) != pod.uid)
+    cluster.load.wait_for_writes()
+    cluster.load.stop()
+    cluster.load.check()
+
+
+def test_a_node_is_replaced_added_and_removed_and_a_backup_is_restored(cluster):
+    cluster.deploy()
+    cluster.run(REPLACE)
+    cluster.wait_for_members(1, 2, 4)
+    cluster.kubelet.add_host()
+    cluster.run(LET_PODS_JOIN)
+    cluster.run(GROW)
+    cluster.wait_for_members(1, 2, 4, 5)
+    cluster.run(example(PAGE, "member remove"))
+    cluster.wait_for_members(1, 2, 4)
+    saved = cluster.load.count()
+    cluster.run(BACK_UP)
+    cluster.load.wait_for_writes()
+    assert (cluster.load.failures(), cluster.kubelet.fewest_running) == ([], 2)
+
+    # The writers keep running, as an application that its operator has forgotten.
+    cluster.run(START_EMPTY)
+    cluster.until(lambda: re.match("BadRequest.*rebuilt", "".join(cluster.load.failures()[-1:])))
+    cluster.load.stop()
+    cluster.run(RESTORE)
+    cluster.load.check(saved)
+
+
+def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(cluster):
+    def expiry_dates():
+        return {each["certificate_expires_at"] for each in cluster.health()["members"]}
+
+    load = cluster.load
+    cluster.deploy()
+    cluster.finish()
+    cluster.run(example(PAGE, "--shared --host"))
+    cluster.run(example(PAGE, "--patch-file"))
+    (cluster.shell.directory / "password").write_text("secret")
+    cluster.run(example(PAGE, "user add root"))
+    load.variables |= {"PAXOSKV_TLS_CA": cluster.shell.directory / "certs/ca.crt"}
+    load.variables |= {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "secret"}
+    cluster.deploy()  # Applying the manifest again keeps TLS and the login.
+
+    [first] = expiry_dates()
+    cluster.run(example(PAGE, "kubectl replace"))
+    cluster.until(lambda: min(expiry_dates()) > first)
+    cluster.run(REPLACE)
+    cluster.wait_for_members(1, 2, 4)
+    cluster.kubelet.add_host()
+    cluster.run(LET_PODS_JOIN)
+    cluster.run(GROW)
+    cluster.wait_for_members(1, 2, 4, 5)
+    cluster.finish()
+
+    cluster.run(BACK_UP)
+    cluster.run(START_EMPTY)
+    assert "restored 1 user" in cluster.run(f"{RESTORE.strip()} --with-users")
+    load.check()
+
+
+def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, image):
+    use_current_manifest = cluster.use_released_manifest()
+    cluster.deploy()
+    use_current_manifest()
+    cluster.break_pod("paxoskv-0")
+    cluster.run(example(PAGE, '"partition": 1000'))
+    loop = cluster.shell.start(example(PAGE, "for pod in"))
+    time.sleep(HOLD_S)
+    assert not any(pod.is_terminating for pod in cluster.kubelet.pods.values())
+    cluster.kubelet.too_little_memory.clear()
+    cluster.shell.finish(loop)
+    assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
+
+    path, before = cluster.shell.directory / MANIFEST, cluster.uids()
+    path.write_text(path.read_text().replace(IMAGE, "paxoskv:next"))
+    cluster.kubelet.images["paxoskv:next"] = image
+    assert "replica-checksums" in cluster.run(example(PAGE, "paxoskv status"))
+    assert set(before.values()).isdisjoint(cluster.uids().values())
+    cluster.finish()
