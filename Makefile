@@ -186,9 +186,10 @@ test-hosts: bytecode
 test-machine: bytecode
 	$(BIN)/python -m pytest tests/machine --capture no --verbose -o faulthandler_timeout=3600
 
-# The first run builds two images and downloads Kubernetes, so a test gets longer before it counts as hung.
+# These tests mostly wait, so three run at a time. The first run builds two images and downloads Kubernetes, so a test
+# gets longer before it counts as hung.
 test-kubernetes: bytecode
-	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --verbose -rP -o faulthandler_timeout=3600
+	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --numprocesses 3 --verbose -o faulthandler_timeout=3600
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)

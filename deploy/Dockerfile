@@ -11,8 +11,7 @@ RUN python3 -m venv /opt/paxoskv && /opt/paxoskv/bin/pip install dist/paxoskv-*.
 FROM python:3.13-slim
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/paxoskv paxoskv
 COPY --from=build /opt/paxoskv /opt/paxoskv
-# This command takes its default endpoints from /etc/paxoskv/cluster.toml, and its CA from PAXOSKV_TLS_DIR.
-COPY deploy/paxoskv.sh /opt/paxoskv/wrapper/paxoskv
+COPY deploy/paxoskv-container.sh /opt/paxoskv/wrapper/paxoskv
 ENV PATH=/opt/paxoskv/wrapper:/opt/paxoskv/bin:$PATH
 ENV PAXOSKV_DATA=/var/lib/paxoskv/data
 # [::] is every IPv4 and IPv6 address, or every IPv4 address if the kernel has no IPv6.
@@ -20,6 +19,7 @@ ENV PAXOSKV_LISTEN_CLIENT=[::]:7401
 ENV PAXOSKV_LISTEN_PEER=[::]:7501
 ENV PAXOSKV_LISTEN_HTTP=[::]:7601
 ENV PAXOSKV_GATEWAY_LISTEN_HTTP=[::]:7601
+ENV PAXOSKV_ENDPOINTS=127.0.0.1:7401
 USER 10001:10001
 # Commands such as `paxoskv backup FILE` write here, where they cannot fill the node's volume.
 WORKDIR /tmp

@@ -183,14 +183,17 @@ groups:
           summary: 'Critical finding {{ $labels.kind }}{{ with $labels.member }} on node {{ . }}{{ end }}. Run `paxoskv health` for the remedy.'
       # A fault that comes and goes starts its rule's `for` again each time, so that rule may never fire. Prometheus keeps
       # each start in ALERTS_FOR_STATE, and this rule fires at the fifth in an hour, with the severity of that rule.
-      # Three rules also start once for each node in a rolling restart, so they must start more often than in two of those.
+      # Three conditions also start at each planned restart of any node, so for those, the restarts are subtracted.
       - alert: PaxoskvRecurringFault
         expr: >
           label_replace(
             changes(ALERTS_FOR_STATE{alertname=~"Paxoskv.+", alertname!="PaxoskvRecurringFault"}[1h]) + 1 >= 5
             unless
-            changes(ALERTS_FOR_STATE{alertname=~"Paxoskv(NoFaultTolerance|TargetsMissing|CriticalFinding)"}[1h]) + 1
-              <= on (job, cluster) group_left () 2 * max by (job, cluster) (max_over_time(paxoskv_members[1h])),
+            changes(ALERTS_FOR_STATE{alertname=~"Paxoskv(NoFaultTolerance|TargetsMissing|CriticalFinding)", kind=~"|no-leader"}[1h]) + 1
+              - on (job, cluster) group_left () (
+                sum by (job, cluster) (changes(process_start_time_seconds{job="paxoskv"}[1h]) + 1)
+                - max by (job, cluster) (max_over_time(paxoskv_members[1h]))
+              ) < 5,
             "rule", "$1", "alertname", "(.*)"
           )
         annotations:

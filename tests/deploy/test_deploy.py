@@ -16,6 +16,7 @@ from harness.deployment import (
     DOCKERFILE,
     FOUNDERS,
     HEADLESS,
+    IMAGE_VARIABLES,
     POD,
     ROLE,
     ROLE_BINDING,
@@ -80,29 +81,37 @@ def test_the_installed_nodes_do_not_override_those_of_a_given_file(tmp_path, com
     assert output.partition("|")[0] == expected
 
 
+def run_installed_command(tmp_path, file, given, *arguments):
+    """Return the endpoints and the arguments that the wrapper passes on."""
+    script = (DEPLOY / "paxoskv.sh").read_text().replace("/etc/paxoskv/", "").replace("/opt/paxoskv/bin/", "sh ")
+    (tmp_path / "paxoskv").write_text('printf "%s|" "${PAXOSKV_ENDPOINTS-unset}" "$@"')
+    if file is not None:
+        (tmp_path / "cluster.toml").write_text(file)
+    environment = {"PATH": os.environ["PATH"]} | ({"PAXOSKV_ENDPOINTS": given} if given else {})
+    command = ["sh", "-c", script, "paxoskv", *arguments]
+    return subprocess.check_output(command, cwd=tmp_path, env=environment, stderr=subprocess.STDOUT, text=True)
+
+
+TLS = {"PAXOSKV_TLS_DIR": "/tls", "PAXOSKV_CONFIG": str(DEPLOY / "cluster.toml")}
+
+
 @pytest.mark.parametrize(
     ("command", "variables", "expected"),
     [
-        ("health", {}, "unset"),
-        ("health", {"PAXOSKV_TLS_DIR": "/tls"}, "/tls/ca.crt"),
-        ("health", {"PAXOSKV_TLS_DIR": "/tls", "PAXOSKV_TLS_CA": "other.crt"}, "other.crt"),
-        ("serve", {"PAXOSKV_TLS_DIR": "/tls"}, "unset"),
+        ("health", {"PAXOSKV_CONFIG": TLS["PAXOSKV_CONFIG"]}, "127.0.0.1:7401 unset"),
+        ("health", TLS, "paxoskv-0:7401,paxoskv-1:7401,paxoskv-2:7401 /tls/ca.crt"),
+        ("health", TLS | {"PAXOSKV_ADVERTISE_CLIENT": "own:1"}, "own:1 /tls/ca.crt"),
+        ("health", TLS | {"PAXOSKV_ENDPOINTS": "other:1", "PAXOSKV_TLS_CA": "other.crt"}, "other:1 other.crt"),
+        ("health", {"PAXOSKV_TLS_DIR": "/tls"}, "127.0.0.1:7401 /tls/ca.crt"),
+        ("serve", TLS, "127.0.0.1:7401 unset"),
     ],
 )
-def test_the_installed_command_trusts_the_ca_of_the_node_whose_variables_it_has(tmp_path, command, variables, expected):
-    output = run_installed_command(tmp_path, None, "", command, shown="PAXOSKV_TLS_CA", **variables)
-    assert output == f"{expected}|{command}|"
-
-
-def run_installed_command(tmp_path, file, given, *arguments, shown="PAXOSKV_ENDPOINTS", **variables):
-    """Return one variable and the arguments that the wrapper passes on."""
-    script = (DEPLOY / "paxoskv.sh").read_text().replace("/etc/paxoskv/", "").replace("/opt/paxoskv/bin/", "sh ")
-    (tmp_path / "paxoskv").write_text(f'printf "%s|" "${{{shown}-unset}}" "$@"')
-    if file is not None:
-        (tmp_path / "cluster.toml").write_text(file)
-    environment = {"PATH": os.environ["PATH"], **variables} | ({"PAXOSKV_ENDPOINTS": given} if given else {})
-    command = ["sh", "-c", script, "paxoskv", *arguments]
-    return subprocess.check_output(command, cwd=tmp_path, env=environment, stderr=subprocess.STDOUT, text=True)
+def test_a_command_in_a_container_with_tls_uses_the_names_and_ca_of_its_node(tmp_path, command, variables, expected):
+    script = (DEPLOY / "paxoskv-container.sh").read_text().replace("/opt/paxoskv/bin/", "sh ")
+    (tmp_path / "paxoskv").write_text('echo "$PAXOSKV_ENDPOINTS" "${PAXOSKV_TLS_CA-unset}" "$@"')
+    environment = {"PATH": os.environ["PATH"]} | IMAGE_VARIABLES | variables
+    output = subprocess.check_output(["sh", "-c", script, "paxoskv", command], cwd=tmp_path, env=environment, text=True)
+    assert output == f"{expected} {command}\n"
 
 
 def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_behind():
@@ -112,16 +121,15 @@ def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_
     assert BUILD_STAGE.split()[0] == FINAL_STAGE.split()[0], "the wheel needs the Python that built it"
     assert re.findall("^COPY (.*)", FINAL_STAGE, re.MULTILINE) == [
         "--from=build /opt/paxoskv /opt/paxoskv",
-        "deploy/paxoskv.sh /opt/paxoskv/wrapper/paxoskv",
+        "deploy/paxoskv-container.sh /opt/paxoskv/wrapper/paxoskv",
     ]
     assert "apt-get" not in FINAL_STAGE
 
 
 def test_make_wheel_starts_from_the_files_of_the_image_and_asks_for_a_compiler(tmp_path):
     copied = [name for line in re.findall("^COPY (.*)", BUILD_STAGE, re.MULTILINE) for name in line.split()[:-1]]
-    assert {*copied, "deploy/paxoskv.sh"} == set(
-        re.findall("^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
-    )
+    included = re.findall("^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
+    assert {*copied, "deploy/paxoskv-container.sh"} == set(included)
     for name in copied:
         source = DEPLOY.parent / name
         (shutil.copytree if source.is_dir() else shutil.copy)(source, tmp_path / name)
@@ -162,10 +170,8 @@ def test_pods_wait_until_it_is_safe_to_stop_and_may_read_only_their_own_set():
     spec, [container] = POD["spec"], POD["spec"]["containers"]
     assert {"name": "PAXOSKV_STOP_WHEN_SAFE", "value": "1"} in container["env"]
     assert (spec["terminationGracePeriodSeconds"], spec["shareProcessNamespace"]) == (7 * 86400, True)
-    assert [container[probe]["terminationGracePeriodSeconds"] for probe in ("startupProbe", "livenessProbe")] == [
-        30,
-        30,
-    ]
+    for probe in ("startupProbe", "livenessProbe"):
+        assert container[probe]["terminationGracePeriodSeconds"] == 30
     assert spec["serviceAccountName"] == ACCOUNT["metadata"]["name"] == ROLE_BINDING["subjects"][0]["name"]
     assert ROLE_BINDING["roleRef"]["name"] == ROLE["metadata"]["name"]
     [rule] = ROLE["rules"]

@@ -174,7 +174,7 @@ class Kubernetes:
             case ["rollout", "status", target] if target == name:
                 self._wait_for_probes()
             case ["exec", pod, "--", *command]:
-                run_in_container(hosts, self._ordinal(pod), command, self._variables(self._ordinal(pod)))
+                hosts.run(shlex.join(command), self._ordinal(pod), self._variables(self._ordinal(pod)))
             case ["scale", target, replicas] if target == name:
                 self._scale(int(replicas.removeprefix("--replicas=")))
             case ["set", "env", target, *assignments] if target == name:
@@ -231,13 +231,6 @@ class Kubernetes:
             self._hosts.wait_ready(port=ports[request["port"]], path=request["path"])
 
 
-def run_in_container(hosts, host, command, variables):
-    """Run a `paxoskv` command through the image's wrapper."""
-    assert command[0] == "paxoskv"
-    hosts.write(host, "/usr/local/bin/paxoskv", (DEPLOY / "paxoskv.sh").read_text())
-    hosts.run(shlex.join(["sh", "/usr/local/bin/paxoskv", *command[1:]]), host, variables)
-
-
 def run_compose(hosts, line):
     """Run a `docker compose` command."""
     services = COMPOSE["services"]
@@ -261,7 +254,6 @@ def run_compose(hosts, line):
             host = [volume for volume, _ in mounts].index(name)
             shutil.rmtree(hosts.path(host, mounts[host][1]))
         case ["exec", name, *command]:
-            variables = IMAGE_VARIABLES | services[name]["environment"]
-            run_in_container(hosts, list(services).index(name), command, variables)
+            hosts.run(shlex.join(command), list(services).index(name), IMAGE_VARIABLES | services[name]["environment"])
         case _:
             raise AssertionError(f"{line} has no stand-in")

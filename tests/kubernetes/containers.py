@@ -6,7 +6,6 @@ without capabilities. Nothing limits its memory or CPU.
 
 import contextlib
 import errno
-import json
 import os
 import platform
 import socket
@@ -17,6 +16,9 @@ from pathlib import Path
 from hosts.network import Network
 
 _SOCKET_CALLS = {"x86_64": 41, "aarch64": 198}
+# bubblewrap gives up the right to kill the image's user. As the first process of an outer namespace, it needs none: the
+# kernel ends the container with it.
+_BWRAP = ("unshare", "--pid", "--kill-child", "--mount-proc", "bwrap")
 
 
 class ContainerNetwork(Network):
@@ -58,9 +60,9 @@ class Container:
         user, group = image.config["User"].split(":")
         self._become_user = [
             *["/usr/bin/setpriv", f"--reuid={user}", f"--regid={group}", f"--groups={','.join([group, *groups])}"],
-            *["--no-new-privs", "--bounding-set=-all", "--pdeathsig=KILL"],
+            *["--no-new-privs", "--bounding-set=-all"],
         ]
-        sandbox = ["--ro-bind", image.root, "/", "--dev", "/dev", "--proc", "/proc", "--die-with-parent"]
+        sandbox = ["--ro-bind", image.root, "/", "--dev", "/dev", "--proc", "/proc"]
         sandbox += ["--unshare-pid", "--unshare-ipc", "--unshare-uts", "--hostname", name]
         sandbox += ["--as-pid-1"] if is_process_1 else []
         resolver = {f"/etc/{file}": (host.directory / file, False) for file in ("hosts", "nsswitch.conf")}
@@ -78,10 +80,12 @@ class Container:
             command = self._in_container([*image.config["Entrypoint"], *(arguments or image.config["Cmd"])])
             output = files.enter_context(log.open("a"))
             self._process = host.start(
-                "bwrap", *sandbox, *command, pass_fds=inherited, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+                *_BWRAP, *sandbox, *command, pass_fds=inherited, stdin=subprocess.DEVNULL, stdout=output, stderr=output
             )
             os.close(writer)
-            self._first_pid = json.loads(report.read())["child-pid"]
+            # The report ends with a brace, once the container's first process exists.
+            assert any(line.startswith("}") for line in report), f"bubblewrap has failed: {log.read_text()}"
+            self._first_pid = _child_of(_child_of(self._process.pid))
 
     def _in_container(self, command, variables=None):
         settings = [f"{name}={text}" for name, text in (self._variables | (variables or {})).items()]
@@ -97,8 +101,7 @@ class Container:
         """Signal the image's process. Returns False if that does not exist yet, or no longer."""
         with contextlib.suppress(OSError, IndexError):
             if self.exit_code is None:
-                children = Path(f"/proc/{self._first_pid}/task/{self._first_pid}/children")
-                os.kill(self._first_pid if self._is_process_1 else int(children.read_text().split()[0]), number)
+                os.kill(self._first_pid if self._is_process_1 else _child_of(self._first_pid), number)
                 return True
         return False
 
@@ -111,6 +114,10 @@ class Container:
         assert self.exit_code is None, "the container is not running"
         namespaces = ["--mount", "--net", "--pid", "--ipc", "--uts", "--root", "--wd"]
         return ["nsenter", f"--target={self._first_pid}", *namespaces, *self._in_container(words, variables)]
+
+
+def _child_of(pid):
+    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0])
 
 
 def _make_mount_point(path, is_directory):

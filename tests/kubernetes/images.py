@@ -24,7 +24,7 @@ _BASE, _SUITE = "docker.io/library/python:3.13-slim", "trixie"
 _BASE_PACKAGES = "python3-venv,python-is-python3,libpython3-dev"
 _HOST_PACKAGES = {"bwrap": "bubblewrap"} | {name: name for name in ("buildah", "debootstrap", "openssl", "socat")}
 _CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
-_SOURCES = ("paxoskv", "deploy/Dockerfile*", "deploy/paxoskv.sh", "Makefile", "pyproject.toml", "setup.py")
+_SOURCES = ("paxoskv", "deploy/Dockerfile*", "deploy/*.sh", "Makefile", "pyproject.toml", "setup.py")
 
 
 class Image(NamedTuple):

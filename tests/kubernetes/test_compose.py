@@ -1,6 +1,7 @@
 """Follows docs/guides/compose.md with the real image, under a load that checks every acknowledged write."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -16,7 +17,7 @@ PAGE = "docs/guides/compose.md"
 START = example(PAGE, "up --build")
 BACK_UP = example(PAGE, "paxoskv backup")
 START_EMPTY = example(PAGE, "down --volumes")
-RESTORE = example(PAGE, "cat > monday.backup'")
+RESTORE = example(PAGE, "cat > /tmp/monday.backup")
 ISSUE = example(PAGE, "paxoskv certs")
 
 
@@ -49,6 +50,7 @@ def test_the_services_of_0_4_0_are_upgraded_and_one_is_replaced(compose, shell, 
     compose.source_image = released_image
     shell.run(START)
     load.start()
+    shell.run(BACK_UP)
     compose.source_image, compose.fewest_running = image, 3
     shell.run(example(PAGE, "for node in"))
     assert [container.image for container in compose.containers.values()] == [image] * 3
@@ -68,6 +70,8 @@ def test_the_services_of_0_4_0_are_upgraded_and_one_is_replaced(compose, shell, 
 def test_a_backup_is_restored(compose, shell, load, is_secure):
     back_up, restore = BACK_UP, RESTORE
     shell.run(START)
+    load.start()
+    load.finish()
     if is_secure:
         shell.run(ISSUE)
         shell.run(example(PAGE, "compose-tls.yaml"))
@@ -80,7 +84,7 @@ def test_a_backup_is_restored(compose, shell, load, is_secure):
         load.variables |= login | {"PAXOSKV_TLS_CA": shell.directory / "deploy/certs/ca.crt"}
         back_up, restore = [
             block.replace(" exec ", " exec -e PAXOSKV_USER -e PAXOSKV_PASSWORD ")
-            for block in (BACK_UP, f"{RESTORE.strip()} --with-users")
+            for block in (BACK_UP, re.sub("(paxoskv restore .*)", r"\1 --with-users", RESTORE))
         ]
     load.start()
     saved = load.count()

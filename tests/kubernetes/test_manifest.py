@@ -35,7 +35,7 @@ LET_PODS_JOIN = example(PAGE, "PAXOSKV_JOIN=paxoskv:7401")
 GROW = example(PAGE, "--replicas=4")
 BACK_UP = example(PAGE, "paxoskv backup")
 START_EMPTY = example(PAGE, "delete pvc -l")
-RESTORE = example(PAGE, "cat > monday.backup'")
+RESTORE = example(PAGE, "cat > /tmp/monday.backup")
 DELETE = example(PAGE, "kubectl delete -f")
 
 
@@ -55,6 +55,11 @@ class Cluster:
         current = path.read_text()
         path.write_text(re.sub(r"image: \S+", f"image: {RELEASED_IMAGE}", released))
         return lambda: path.write_text(current)
+
+    def edit_manifest(self, old, new):
+        path = self.shell.directory / MANIFEST
+        assert old in path.read_text()
+        path.write_text(path.read_text().replace(old, new))
 
     def until(self, condition):
         return eventually(lambda: self.kubelet.check() or condition(), timeout_s=180, interval_s=0.2)
@@ -146,7 +151,9 @@ def test_the_manifest_of_0_4_0_loses_its_quorum_in_a_rollout_with_a_pod_down(clu
     cluster.until(lambda: cluster.kubelet.fewest_running == 1)
 
 
-def test_a_rollout_waits_for_a_pod_that_is_down_until_that_has_the_new_template(cluster):
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_rollout_waits_for_a_pod_that_is_down_until_that_has_the_new_template(cluster, mode):
+    cluster.edit_manifest('mode = "paxos"', f'mode = "{mode}"')
     cluster.deploy()
     cluster.break_pod("paxoskv-0")
     cluster.run(set_memory("2Gi"))
@@ -253,12 +260,24 @@ def test_a_node_is_replaced_added_and_removed_and_a_backup_is_restored(cluster):
     cluster.run(LET_PODS_JOIN)
     cluster.run(GROW)
     cluster.wait_for_members(1, 2, 4, 5)
+    assert cluster.kubelet.fewest_running == 2
+
+    # The operator applies a new template, and has forgotten to raise `replicas` in the manifest.
+    cluster.kubelet.fewest_running = 4
+    cluster.edit_manifest("cpu: 500m", "cpu: 600m")
+    cluster.run(f"kubectl apply -f {MANIFEST}")
+    cluster.until(lambda: "paxoskv-3" not in cluster.kubelet.pods)
+    time.sleep(HOLD_S)
+    cluster.run(GROW)
+    cluster.wait_for_members(1, 2, 4, 5)
+    assert cluster.kubelet.fewest_running == 3, "four members need three"
+
     cluster.run(example(PAGE, "member remove"))
     cluster.wait_for_members(1, 2, 4)
     saved = cluster.load.count()
     cluster.run(BACK_UP)
     cluster.load.wait_for_writes()
-    assert (cluster.load.failures(), cluster.kubelet.fewest_running) == ([], 2)
+    assert cluster.load.failures() == []
 
     # The writers keep running, as an application that its operator has forgotten.
     cluster.run(START_EMPTY)
@@ -303,6 +322,7 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
 def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, image):
     use_current_manifest = cluster.use_released_manifest()
     cluster.deploy()
+    cluster.run(BACK_UP)
     use_current_manifest()
     cluster.break_pod("paxoskv-0")
     cluster.run(example(PAGE, '"partition": 1000'))
@@ -313,8 +333,8 @@ def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, i
     cluster.shell.finish(loop)
     assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
 
-    path, before = cluster.shell.directory / MANIFEST, cluster.uids()
-    path.write_text(path.read_text().replace(IMAGE, "paxoskv:next"))
+    before = cluster.uids()
+    cluster.edit_manifest(IMAGE, "paxoskv:next")
     cluster.kubelet.images["paxoskv:next"] = image
     assert "replica-checksums" in cluster.run(example(PAGE, "paxoskv status"))
     assert set(before.values()).isdisjoint(cluster.uids().values())

@@ -119,6 +119,8 @@ class Link:
         """Set and cleared at the end of every attempt to connect."""
         self._has_timed_out = False
         """Whether the latest attempt ended without any answer."""
+        self._failed_at = -math.inf
+        """When an attempt last ended without a connection, in loop time."""
         self.waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
         """Calls that wait for capacity."""
         self.has_plain_watches = False
@@ -133,6 +135,12 @@ class Link:
         """Whether the node is UP or SLOW."""
         connection = self.connection
         return connection is not None and connection.verified and not (connection.is_silent or connection.leaving)
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether there is no connection, or a silent one that an attempt to connect has since failed to replace."""
+        connection = self.connection
+        return connection is None or (connection.is_silent and self._failed_at > connection.heard_at)
 
     @property
     def calls_max(self) -> int:
@@ -199,6 +207,7 @@ class Link:
             except Exception as error:
                 # Only this task reconnects, so it must survive any error, such as a resolver that has shut down.
                 self._record_failure(error)
+                self._failed_at = loop.time()
                 backoff = _LOGIN_RETRY_S if isinstance(error, AuthenticationFailed) else backoff
             else:
                 self._has_timed_out, self.handshake_s = False, min(self.handshake_s, loop.time() - began)

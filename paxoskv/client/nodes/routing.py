@@ -358,7 +358,7 @@ class Router:
         # of foreign nodes proves nothing, since they may have been given the addresses of nodes that are down.
         endpoints = self._topology.endpoints
         foreign = [link.mismatch for link in endpoints if link.mismatch]
-        if len(foreign) >= majority(endpoints) and not any(map(_may_answer, self.links)):
+        if len(foreign) >= majority(endpoints) and all(link.is_gone for link in self.links):
             raise BadRequest(foreign[0])
 
     async def _wait_for_handshake(self, deadline: float) -> bool:
@@ -395,7 +395,7 @@ class Router:
         causes = {link.cause for link in self.links}
         summary = next((text for cause, text in _SUMMARIES.items() if cause in causes), "no node could be reached")
         if any(link.mismatch for link in self.links):
-            summary = "no node of this client's cluster, which may have been rebuilt, could be reached"
+            summary = "the cluster may have been rebuilt: only nodes of another cluster answered"
         return NotReached(f"{summary} within {timeout:g} s: {reasons}")
 
     async def _wait_for_change(self) -> None:
@@ -469,10 +469,6 @@ def _resolve(future: asyncio.Future[None]) -> None:
 def _awaits_cluster_id(link: Link) -> bool:
     connection = link.connection
     return connection is not None and connection.hello is not None and connection.hello.cluster_id == ""
-
-
-def _may_answer(link: Link) -> bool:
-    return link.connection is not None and not link.connection.is_silent
 
 
 def _explain(link: Link) -> str:

@@ -14,7 +14,8 @@ Lamport's mutual exclusion over heartbeats:
    check passes with those, the node stops. Their answers also prove that they ran after it took the ticket, so it does
    not count on a peer that has just frozen.
 
-A node gives its ticket back while it cannot stop, because the node that it waits for may have to restart first.
+A node gives its ticket back while it cannot stop, because the node that it waits for may have to restart first. It
+cannot see the ticket of a node behind a broken link, so it does not count on that node, even if `paxoskv health` would.
 
 Waiting must end when it protects nothing. So a node ignores a replica set that cannot spare a node even when all is
 well, or that has no quorum anyway. And if all running nodes have been told to stop, the cluster is being shut down,
@@ -28,9 +29,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.server.monitoring.findings import name_nodes
 from paxoskv.server.monitoring.health import StopCheck, check_stop
 from paxoskv.server.monitoring.own_view import current_vitals, own_view
-from paxoskv.server.monitoring.view import View
+from paxoskv.server.monitoring.view import PARTITIONED, View
 from paxoskv.server.node import Node
 from paxoskv.wire.vitals import STOPPING, Vitals
 
@@ -87,7 +89,9 @@ class StopGate:
         check = self._check_with_only(view, available)
         if not check.safe:
             own.stop_ticket = 0
-            self._log_wait(check.summary)
+            unheard = [each.node for each in view.reports if each.is_running and each.node not in heard]
+            doubt = f"; this node does not reach {name_nodes(unheard)}, which may be stopping too" if unheard else ""
+            self._log_wait(check.summary + doubt)
         elif not own.stop_ticket:
             own.advance_stop_clock(peers.values())
             own.stop_ticket = own.stop_clock = (own.stop_clock or 0) + 1
@@ -101,8 +105,12 @@ class StopGate:
     def _find_guarded_sets(self, view: View) -> list[Sequence[int]]:
         """Return the replica sets whose quorum this node could protect by waiting."""
         own, now = self._context.id, self._context.now()
-        voters = {each.node for each in view.reports if each.problem is None or each.is_voting_joiner}
+        # A node that only a peer reaches counts, because that peer may have a quorum of both it and this node.
+        voters = {each.node for each in view.reports if each.problem in (None, PARTITIONED) or each.is_voting_joiner}
         sets = [tuple(nodes) for nodes in view.replica_sets if own in nodes and len(nodes) >= _REPLICAS_MIN]
+        # Nodes whose certificates have expired keep their links, but none of them would ever be safe to stop. They
+        # would wait for ever, because a pod that has been deleted gets no renewed certificate.
+        sets = [nodes for nodes in sets if not is_majority(nodes, view.expired())]
         self._quorum_seen_at |= {nodes: now for nodes in sets if own in voters and is_majority(nodes, voters)}
         return [nodes for nodes in sets if now < self._quorum_seen_at.get(nodes, self._began_at) + QUORUM_LOSS_S]
 

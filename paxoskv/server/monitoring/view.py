@@ -136,10 +136,13 @@ class View(Struct, frozen=True):
         that is known only from others' links, not even the state of its disk is known.
         """
         unheard = {each.node for each in self.reports if each.is_indirect and each.condition is None}
-        ends = {each.node: each.condition.certificate_expires_at for each in self.reports if each.condition}
-        expired = {node for node, end in ends.items() if end is not None and end <= self.now_s}
         full = {each.node for each in self.reports if each.is_out_of_space}
-        return expired | unheard | full | self.lagging() | self.differing()
+        return self.expired() | unheard | full | self.lagging() | self.differing()
+
+    def expired(self) -> set[int]:
+        """Return the members whose certificates have expired."""
+        ends = {each.node: each.condition.certificate_expires_at for each in self.reports if each.condition}
+        return {node for node, end in ends.items() if end is not None and end <= self.now_s}
 
     def unable_to_return(self) -> set[int]:
         """Return the working members whose peers would refuse their certificate files after a restart."""

@@ -220,6 +220,13 @@ def test_two_rolling_restarts_fire_nothing(expect, nodes):
     expect([target(node, seen, undiscovered=at, starts=at) for node, at in restarts.items()])
 
 
+@pytest.mark.parametrize("selector", ["tolerated_failures", finding("no-leader")], ids=["margin", "leader"])
+def test_what_a_restart_would_explain_fires_in_a_large_cluster_without_restarts(expect, selector):
+    value, otherwise = (0, 1) if selector == "tolerated_failures" else (1, None)
+    seen = {selector: during(range(1, MINUTES, 6), value, otherwise)}
+    expect([target(node, {"members": 9} | (seen if node == 1 else {})) for node in range(1, 10)], RecurringFault=1)
+
+
 def test_a_move_that_keeps_pausing_and_resuming_has_not_stalled(expect):
     expect([target(1, {"move_progress_ratio": lambda minute: minute // 8 / 10}), target(2), target(3)])
 

@@ -6,6 +6,7 @@ import pytest
 
 from paxoskv.core.errors import BadRequest, NotReached, Unavailable
 from paxoskv.server.monitoring.survey import assess
+from paxoskv.sim.system.world import new_client
 from sim.system.scripted import run
 
 pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -87,12 +88,32 @@ def test_a_client_names_a_rebuilt_cluster_although_one_endpoint_is_dead(mode, cu
         await asyncio.sleep(5)
         # Only a call reveals that an idle connection has lost its other end.
         with pytest.raises(Unavailable if cuts_power else BadRequest):
-            await old.get("key")
+            await old.get("key", timeout=10)
         for call in (old.get("key"), old.put("key", "new"), old.snapshot(["key", "other"])):
             began = stage.now
             with pytest.raises(BadRequest, match="rebuilt"):
                 await call
             assert stage.now - began < 0.1
+
+    run(script, mode)
+
+
+def test_a_pause_of_the_discovered_nodes_is_waited_out_although_the_only_endpoint_is_foreign(mode):
+    async def script(stage, _):
+        async with new_client([stage.server(3).client_address]) as kv:
+            await kv.put("key", "old")
+            await asyncio.sleep(3)
+            await stage.stop(3)
+            erase_disks(stage, 3)
+            stage.cluster.write_file({3: stage.server(3)}, 1)
+            await stage.start(3)
+            await asyncio.sleep(5)
+            reads = []
+            with stage.paused(1, 2):
+                for _ in range(8):
+                    reads.append(asyncio.ensure_future(kv.get("key")))
+                    await asyncio.sleep(0.2)
+            assert {entry.value for entry in await asyncio.gather(*reads)} == {b"old"}
 
     run(script, mode)
 
@@ -105,7 +126,7 @@ def test_one_foreign_node_among_dead_ones_is_an_outage_that_names_the_possible_c
         stage.cluster.write_file({3: stage.server(3)}, 1)
         await stage.start(3)
         await asyncio.sleep(5)
-        with pytest.raises(NotReached, match=r"^no node of this client's cluster, which may have been rebuilt"):
+        with pytest.raises(NotReached, match=r"^the cluster may have been rebuilt"):
             await old.get("key")
         await stage.start(1, 2)
         assert (await old.get("key")).value == b"old"

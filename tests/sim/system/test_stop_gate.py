@@ -7,6 +7,7 @@ import random
 import pytest
 from harness.mutants import Mutant, planted
 
+from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.lifecycle.stop_gate import QUORUM_LOSS_S
 from sim.system.faults import leader_of, pause, seen_by
 from sim.system.scripted import run
@@ -108,6 +109,46 @@ def test_a_node_waits_while_the_other_two_do_not_reach_each_other(mode):
             terminate(stage, 2)
             await check_that_they_stay(stage, 2)
         await until_stopped(stage, 2, within_s=20)
+
+    run_gated(script, mode)
+
+
+def need_a_node_through_a_peer():
+    async def script(stage, kv):
+        with stage.killed(1, 2), stage.cut_link(4, 5):
+            await asyncio.sleep(5)
+            terminate(stage, 5)
+            await check_that_they_stay(stage, 5)
+            async with stage.through(3) as direct:
+                await direct.put("key", "value")
+
+    run_gated(script, nodes=5)
+
+
+def test_a_node_waits_for_a_quorum_that_only_its_peer_has():
+    need_a_node_through_a_peer()
+
+
+@MODES
+def test_the_two_ends_of_a_broken_link_do_not_count_on_each_other(mode):
+    async def script(stage, kv):
+        with stage.cut_link(1, 3):
+            await asyncio.sleep(5)
+            terminate(stage, 1, 3)
+            await check_that_they_stay(stage, 1, 3)
+            assert "this node does not reach node 1, which may be stopping too" in stage.log(3)
+
+    run_gated(script, mode)
+
+
+@MODES
+def test_nodes_whose_shared_certificate_has_expired_do_not_wait_for_each_other(mode, monkeypatch):
+    async def script(stage, kv):
+        for name in ("expires_at", "warning_at"):
+            monkeypatch.setattr(NodeTls, name, 1.0)
+        await asyncio.sleep(2)
+        terminate(stage, 1, 2, 3)
+        await until_stopped(stage, 1, 2, 3)
 
     run_gated(script, mode)
 
@@ -301,6 +342,9 @@ MUTANTS = {
     Mutant("no peer has to confirm", RULE, GATE + "_has_confirmed", "is None", "is not None"): freeze_a_peer,
     Mutant("any loss of the quorum counts", RULE, GATE + "_find_guarded_sets", "QUORUM_LOSS_S", "0.001"): (
         lose_quorum_briefly
+    ),
+    Mutant("only its own links make a quorum", RULE, GATE + "_find_guarded_sets", "PARTITIONED", "None"): (
+        need_a_node_through_a_peer
     ),
     Mutant("the supervisor is not asked", RULE, GATE + "wait", " and not await self._expects_restart()", ""): (
         tell_all_running_nodes
