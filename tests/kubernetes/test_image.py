@@ -58,7 +58,7 @@ def test_a_node_and_a_gateway_answer_on_the_address_of_their_container(start, ne
     assert ("0.0.0.0:7401" in (host.directory.parents[1] / "node.log").read_text()) == without_ipv6
 
     publish_names(other := network.add_host("gateway"), [("node", host.address)])
-    gateway = start({}, ["gateway"], on=other, without_ipv6=without_ipv6)
+    gateway = start({"PAXOSKV_ENDPOINTS": "node:7401"}, ["gateway"], on=other, without_ipv6=without_ipv6)
     assert can_connect(other.address, 7601)
     for container in (gateway, node):
         container.signal(signal.SIGTERM)

@@ -109,8 +109,10 @@ class StopGate:
         voters = {each.node for each in view.reports if each.problem in (None, PARTITIONED) or each.is_voting_joiner}
         sets = [tuple(nodes) for nodes in view.replica_sets if own in nodes and len(nodes) >= _REPLICAS_MIN]
         # Nodes whose certificates have expired keep their links, but none of them would ever be safe to stop. They
-        # would wait for ever, because a pod that has been deleted gets no renewed certificate.
-        sets = [nodes for nodes in sets if not is_majority(nodes, view.expired())]
+        # would wait for ever, because a pod that has been deleted gets no renewed certificate. A node whose clock is
+        # wrong cannot tell what has expired.
+        is_clock_wrong = any([each.node == own and each.clock_problem for each in view.reports])
+        sets = [nodes for nodes in sets if is_clock_wrong or is_majority(nodes, set(nodes) - view.expired())]
         self._quorum_seen_at |= {nodes: now for nodes in sets if own in voters and is_majority(nodes, voters)}
         return [nodes for nodes in sets if now < self._quorum_seen_at.get(nodes, self._began_at) + QUORUM_LOSS_S]
 

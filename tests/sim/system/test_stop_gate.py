@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+from unittest import mock
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -141,16 +142,41 @@ def test_the_two_ends_of_a_broken_link_do_not_count_on_each_other(mode):
     run_gated(script, mode)
 
 
-@MODES
-def test_nodes_whose_shared_certificate_has_expired_do_not_wait_for_each_other(mode, monkeypatch):
-    async def script(stage, kv):
-        for name in ("expires_at", "warning_at"):
-            monkeypatch.setattr(NodeTls, name, 1.0)
-        await asyncio.sleep(2)
-        terminate(stage, 1, 2, 3)
-        await until_stopped(stage, 1, 2, 3)
+@contextlib.contextmanager
+def expiring(stage, nodes, in_s):
+    """Let these nodes report certificates that expire at this time from now."""
+    end = stage.server(1).node.context.machine.wall_ms() / 1000 + in_s
+    affected = [stage.server(node).node.context.tls for node in nodes]
+    date = property(lambda tls: end if tls in affected else None)
+    with mock.patch.multiple(NodeTls, expires_at=date, warning_at=date):
+        yield
 
-    run_gated(script, mode)
+
+@MODES
+@pytest.mark.parametrize(("nodes", "expired"), [(3, (1, 2, 3)), (4, (1, 2))])
+def test_nodes_whose_certificates_have_expired_do_not_wait_for_each_other(mode, nodes, expired):
+    async def script(stage, kv):
+        with expiring(stage, expired, in_s=-60):
+            await asyncio.sleep(2)
+            terminate(stage, *expired)
+            await until_stopped(stage, *expired)
+
+    run_gated(script, mode, nodes=nodes)
+
+
+def misjudge_the_expiry():
+    async def script(stage, kv):
+        with expiring(stage, (1, 2, 3), in_s=86400), stage.killed(1):
+            stage.host(3).wall_error_s = 2 * 86400
+            await asyncio.sleep(5)
+            terminate(stage, 3)
+            await check_that_they_stay(stage, 3)
+
+    run_gated(script)
+
+
+def test_a_node_whose_clock_is_ahead_does_not_take_the_certificates_for_expired():
+    misjudge_the_expiry()
 
 
 def stop_together(mode="paxos", gap_s=0.0):
@@ -345,6 +371,9 @@ MUTANTS = {
     ),
     Mutant("only its own links make a quorum", RULE, GATE + "_find_guarded_sets", "PARTITIONED", "None"): (
         need_a_node_through_a_peer
+    ),
+    Mutant("a wrong clock decides what has expired", RULE, GATE + "_find_guarded_sets", "is_clock_wrong or ", ""): (
+        misjudge_the_expiry
     ),
     Mutant("the supervisor is not asked", RULE, GATE + "wait", " and not await self._expects_restart()", ""): (
         tell_all_running_nodes
