@@ -315,8 +315,9 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
 
     cluster.run(BACK_UP)
     cluster.run(START_EMPTY)
-    assert "restored 1 user" in cluster.run(f"{RESTORE.strip()} --with-users")
+    assert "restored 1 user" in cluster.run(re.sub("(paxoskv restore .*)", r"\1 --with-users", RESTORE))
     load.check()
+    assert (cluster.shell.directory / "monday.backup").stat().st_mode & 0o077 == 0
 
 
 def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, image):
