@@ -18,7 +18,6 @@ from bench.checker_models import HintedRegister, PlainSet, Register, register_hi
 from bench.measuring import Figures
 from paxoskv import check
 from paxoskv.check.history import GET, OK, PUT, SWAP, UNKNOWN, History, Operation, Row
-from paxoskv.check.models import Set
 
 OPERATIONS: Final = (10_000, 100_000, 1_000_000)
 OPERATIONS_QUICK: Final = (1_000,)
@@ -110,10 +109,9 @@ def run_models(quick: bool) -> Figures:
     """Measure the model search."""
     adds, seeds, rounds = (200, 5, 1) if quick else (SET_ADDS, REGISTER_HISTORIES, ROUNDS)
     workloads = {
-        f"set, {adds:,} adds, 1 client": [check.ModelHistory(Set(), set_history(adds, 1))],
         f"set, {adds:,} adds, 1 client, own model": [check.ModelHistory(PlainSet(), set_history(adds, 1))],
-        f"set, {adds:,} adds, 4 clients": [check.ModelHistory(Set(), set_history(adds, 4))],
-        f"set, {adds:,} adds, 1 client, 1 lost": [check.ModelHistory(Set(), set_history(adds, 1, lost=1))],
+        f"set, {adds:,} adds, 4 clients, own model": [check.ModelHistory(PlainSet(), set_history(adds, 4))],
+        f"set, {adds:,} adds, 1 lost, own model": [check.ModelHistory(PlainSet(), set_history(adds, 1, lost=1))],
     }
     for calls, stale_share in REGISTER_SHAPES:
         for name, model in (("no hints", Register()), ("both hints", HintedRegister())):

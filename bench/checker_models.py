@@ -1,5 +1,6 @@
 """Models and histories for the checker's benchmarks of the model search."""
 
+import heapq
 import itertools
 import random
 from collections.abc import Iterator
@@ -50,6 +51,66 @@ class PlainSet(Model[frozenset[int]]):
             yield state | {operation.argument}
         elif operation.may_return(state):
             yield state
+
+
+class Stream(Model[tuple[int, int]]):
+    """A log whose state is its length and a checksum. An append returns the new length, and a read the state."""
+
+    def initial(self) -> tuple[int, int]:
+        return 0, 0
+
+    def step(self, state: tuple[int, int], operation: ModelOperation) -> Iterator[tuple[int, int]]:
+        length, checksum = state
+        if operation.kind == "append":
+            if operation.may_return(length + 1):
+                yield length + 1, (31 * checksum + operation.argument) % 2**61
+        elif operation.may_return(state):
+            yield state
+
+
+def _schedule(rng: random.Random, calls: int, clients: int) -> list[ModelOperation]:
+    """Calls without a kind, in the order in which they take effect. Every client is busy all the time."""
+    free_at = [(rng.random(), client) for client in range(clients)]
+    heapq.heapify(free_at)
+    planned = []
+    for number in range(calls):
+        start, client = heapq.heappop(free_at)
+        finish = start + 0.05 + rng.expovariate(1)
+        planned.append((rng.uniform(start, finish), ModelOperation(number, client, "", start, finish, "ok")))
+        heapq.heappush(free_at, (finish + 0.001, client))
+    return [operation for _, operation in sorted(planned, key=lambda pair: pair[0])]
+
+
+def multi_register_history(seed: int, calls: int, clients: int = 10) -> list[ModelOperation]:
+    """Transactions that read or write one to three of five registers, which hold five values."""
+    rng = random.Random(seed)
+    registers: dict[str, int] = {}
+    operations = []
+    for operation in _schedule(rng, calls, clients):
+        steps: list[tuple[str, str, int | None]] = []
+        for register in rng.sample("abcde", rng.randint(1, 3)):
+            action = rng.choice(("read", "write"))
+            if action == "write":
+                registers[register] = rng.randrange(_VALUES)
+            steps.append((action, register, registers.get(register)))
+        request = tuple((action, register, value if action == "write" else None) for action, register, value in steps)
+        operations.append(replace(operation, kind="txn", argument=request, result=tuple(steps)))
+    return operations
+
+
+def stream_history(seed: int, calls: int, clients: int = 10) -> list[ModelOperation]:
+    """Appends to a `Stream` and reads of it. One call in a hundred times out, and takes effect."""
+    rng, model = random.Random(seed), Stream()
+    state = model.initial()
+    operations = []
+    for planned in _schedule(rng, calls, clients):
+        kind = rng.choice(("append", "read"))
+        operation = replace(planned, kind=kind, argument=planned.number, outcome="unknown")
+        [state] = model.step(state, operation)
+        if rng.random() >= 0.01:
+            operation = replace(operation, outcome="ok", result=state if kind == "read" else state[0])
+        operations.append(operation)
+    return operations
 
 
 def register_history(seed: int, calls: int, stale_share: float) -> list[ModelOperation]:

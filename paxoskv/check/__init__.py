@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from paxoskv.check.formats import Unreadable, read, read_transactions, write, write_jsonl
     from paxoskv.check.history import Fault, History, Operation
     from paxoskv.check.keying import Keying
-    from paxoskv.check.model.counterexample import Counterexample
+    from paxoskv.check.model.counterexample import Counterexample, ElementAnomaly
     from paxoskv.check.model.model import Model, ModelError, ModelHistory, ModelOperation
     from paxoskv.check.model.values import FrozenMap
     from paxoskv.check.recording.assertion import HistoryWarning, NotLinearizable, assert_linearizable
@@ -38,6 +38,7 @@ __all__ = [
     "Call",
     "Counterexample",
     "Edge",
+    "ElementAnomaly",
     "Fault",
     "FrozenMap",
     "History",
@@ -80,7 +81,7 @@ _EXPORTS = {
     "paxoskv.check.formats": ("Unreadable", "read", "read_transactions", "write", "write_jsonl"),
     "paxoskv.check.history": ("Fault", "History", "Operation"),
     "paxoskv.check.keying": ("Keying",),
-    "paxoskv.check.model.counterexample": ("Counterexample",),
+    "paxoskv.check.model.counterexample": ("Counterexample", "ElementAnomaly"),
     "paxoskv.check.model.model": ("Model", "ModelError", "ModelHistory", "ModelOperation"),
     "paxoskv.check.model.values": ("FrozenMap",),
     "paxoskv.check.recording.assertion": ("HistoryWarning", "NotLinearizable", "assert_linearizable"),

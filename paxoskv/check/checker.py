@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from paxoskv.check.diagnosis.observation import is_blind
+from paxoskv.check.elements.task import ElementTask, has_element_check
 from paxoskv.check.history import KINDS, OUTCOMES, History
 from paxoskv.check.key_value.checker import KeyValueTask
 from paxoskv.check.key_value.normal import Tick, codes_of
@@ -138,7 +139,8 @@ class _ModelSource:
 
     def load(self, key: bytes) -> Task:
         history = self._history
-        return ModelTask(key, history.model, history.operations(key), history.time_unit, self._orders, history.initial)
+        task = ElementTask if has_element_check(history.model) else ModelTask
+        return task(key, history.model, history.operations(key), history.time_unit, self._orders, history.initial)
 
     def outcomes(self) -> dict[str, dict[str, int]]:
         by_kind: dict[str, dict[str, int]] = {}

@@ -9,7 +9,7 @@ from typing import Any, Final
 from paxoskv.check.model.loading import load_class
 from paxoskv.check.model.model import BuiltInModel, Model, ModelError, ModelOperation
 from paxoskv.check.model.notation import abbreviate, in_order
-from paxoskv.check.model.tagging import Boolean, tag_model_value
+from paxoskv.check.model.tagging import Boolean, tag_elements, tag_model_value
 from paxoskv.check.model.values import FrozenMap, Keyword
 
 
@@ -128,33 +128,33 @@ class Set(BuiltInModel[frozenset[Hashable]]):
         _require_kind(operation, "set", "add", "remove", "read")
         if operation.kind != "read":
             _require_element(operation)
-        elif operation.answered and operation.result is not None:
-            result = operation.result
-            if not isinstance(result, list | tuple | set | frozenset) or isinstance(result, FrozenMap):
-                raise ValueError(f"read must return a collection of elements, not {abbreviate(result)}")
-            _require_hashable(*operation.result)
+        else:
+            _require_collection(operation)
 
     def step(self, state: frozenset[Hashable], operation: ModelOperation) -> Iterator[frozenset[Hashable]]:
         if operation.kind != "read":
-            element = {_element(operation)}
+            element = {element_of(operation)}
             updated = state | element if operation.kind == "add" else state - element
-            if not _reports_change(operation) or operation.result == (len(updated) != len(state)):
+            if not reports_change(operation) or operation.result == (len(updated) != len(state)):
                 yield updated
         else:
             seen = operation.result or ()
-            if not operation.answered or (len(seen) == len(state) and frozenset(map(tag_model_value, seen)) == state):
+            if not operation.answered or (len(seen) == len(state) and tag_elements(seen) == state):
                 yield state
 
     def is_read_only(self, operation: ModelOperation) -> bool:
         return operation.kind == "read"
 
     def describe_operation(self, operation: ModelOperation) -> str:
-        has_result = operation.kind == "read" or _reports_change(operation)
+        has_result = operation.kind == "read" or reports_change(operation)
         return super().describe_operation(operation) if has_result else _describe_update(operation)
 
 
 class Queue(BuiltInModel[tuple[Hashable, ...]]):
     """A FIFO queue with `enqueue(element)` and `dequeue`, which returns None if the queue is empty.
+
+    `drain` dequeues until the queue is empty, and returns the elements. Other calls may run between those dequeues, so
+    a drain is no single step, and a subclass cannot check it.
 
     `initial` lists the elements at the start, front first.
     """
@@ -170,13 +170,19 @@ class Queue(BuiltInModel[tuple[Hashable, ...]]):
         return tuple(tag_model_value(elements))
 
     def validate(self, operation: ModelOperation) -> None:
-        _require_kind(operation, "queue", "enqueue", "dequeue")
+        _require_kind(operation, "queue", "enqueue", "dequeue", "drain")
         if operation.kind == "enqueue":
             _require_element(operation)
+        elif operation.kind == "drain":
+            if type(self) is not Queue:
+                raise ValueError("a subclass of Queue cannot check a drain; record each of its dequeues instead")
+            _require_collection(operation)
+            if operation.answered and None in (operation.result or ()):
+                raise ValueError(f"drain returned {abbreviate(None)}, which cannot be an element of a queue")
 
     def step(self, state: tuple[Hashable, ...], operation: ModelOperation) -> Iterator[tuple[Hashable, ...]]:
         if operation.kind == "enqueue":
-            yield (*state, _element(operation))
+            yield (*state, element_of(operation))
         elif not operation.answered or tag_model_value(operation.result) == (state[0] if state else None):
             yield state[1:]
 
@@ -184,7 +190,7 @@ class Queue(BuiltInModel[tuple[Hashable, ...]]):
         return operation.kind == "dequeue" and operation.answered and operation.result is None
 
     def describe_operation(self, operation: ModelOperation) -> str:
-        return super().describe_operation(operation) if operation.kind == "dequeue" else _describe_update(operation)
+        return _describe_update(operation) if operation.kind == "enqueue" else super().describe_operation(operation)
 
     def describe_state(self, state: tuple[Hashable, ...]) -> str:
         return abbreviate(list(state))
@@ -281,21 +287,21 @@ def accesses(operation: ModelOperation) -> Iterator[tuple[bool, Any, Any]]:
     return ((action in _WRITES, register, value) for action, register, value in _accesses(operation))
 
 
-def _element(operation: ModelOperation) -> Any:
+def element_of(operation: ModelOperation) -> Any:
     """The tagged element of an update. Some Jepsen clients choose it and report it only in the completion."""
     return tag_model_value(
         operation.result if operation.argument is None and operation.answered else operation.argument
     )
 
 
-def _reports_change(operation: ModelOperation) -> bool:
+def reports_change(operation: ModelOperation) -> bool:
     """Whether a set update returned a boolean that is not simply its element."""
     result = operation.result
-    return operation.answered and isinstance(result, bool) and tag_model_value(result) != _element(operation)
+    return operation.answered and isinstance(result, bool) and tag_model_value(result) != element_of(operation)
 
 
 def _describe_update(operation: ModelOperation) -> str:
-    return f"{operation.kind}({abbreviate(_element(operation))})"
+    return f"{operation.kind}({abbreviate(element_of(operation))})"
 
 
 def _accesses(operation: ModelOperation) -> Any:
@@ -332,9 +338,17 @@ def _require_grant(grant: object, subject: str) -> None:
 
 
 def _require_element(operation: ModelOperation) -> None:
-    if _element(operation) is None and operation.outcome != "failed":
+    if element_of(operation) is None and operation.outcome != "failed":
         raise ValueError(f"{operation.kind} needs an element")
-    _require_hashable(_element(operation))
+    _require_hashable(element_of(operation))
+
+
+def _require_collection(operation: ModelOperation) -> None:
+    result = operation.result
+    if operation.answered and result is not None:
+        if not isinstance(result, list | tuple | set | frozenset) or isinstance(result, FrozenMap):
+            raise ValueError(f"{operation.kind} must return a collection of elements, not {abbreviate(result)}")
+        _require_hashable(*result)
 
 
 def _require_hashable(*values: object) -> None:

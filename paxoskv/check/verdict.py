@@ -31,6 +31,10 @@ class Way(enum.Enum):
     """All writes are positive increments that report their result; near-linear."""
     LIST = "list"
     """All writes are distinct appends; near-linear."""
+    QUEUE = "queue"
+    """The built-in queue, with distinct elements; near-linear."""
+    SET = "set"
+    """The built-in set, with distinct elements; near-linear, unless removes leave the order of many reads open."""
     SEARCH = "search"
     """Wing, Gong and Lowe's search, for everything else; exponential in the worst case."""
 

@@ -26,6 +26,7 @@ _BLANK: Final = re.compile(r"(?:[\s,]++|;[^\n]*+)*+")
 _TOKEN: Final = re.compile(
     rf"""(?P<string>{_STRING})
     | (?P<flat>\[[-\w:., ]*+\])
+    | (?P<integers>\#\{{(?:-?[0-9]{{1,20}}+(?:\ |(?=\}})))*+\}})
     | (?P<open>\#?[{{(]|\[)
     | (?P<character>\\(?:newline|space|tab|return|backspace|formfeed|u[0-9a-fA-F]{{4}}|.))
     | (?P<opaque>\#{_STRING}|\#object\[\[++[\w.$;]++\ 0x\w++\ {_STRING}\]|\#<(?:[^<>\n]++|<[^<>\n]*+>)*+>)
@@ -171,6 +172,8 @@ def _read_value(cursor: Cursor, depth: int) -> Any:
             return _unescape(token[1:-1])
         case "flat":
             return tuple(_decode_atom(atom, line) for atom in token[1:-1].replace(",", " ").split())
+        case "integers":  # What a read of Jepsen's set test returns. Such reads can be most of a file.
+            return frozenset(map(int, token[2:-1].split()))
         case "open":
             return _read_collection(cursor, token, line, depth)
         case "character":

@@ -33,7 +33,7 @@ from paxoskv.check.keying import Keying
 from paxoskv.check.model.model import Model, ModelError, ModelHistory, locate_error, model_errors
 from paxoskv.check.model.state_guard import initial_state
 from paxoskv.check.model.tagging import is_same
-from paxoskv.check.models import BUILT_IN, Mutex, Set
+from paxoskv.check.models import BUILT_IN, Mutex, Queue, Set
 from paxoskv.check.sentences import name, printable
 
 SKIPPED: Final = "unsuccessful operations without a key"
@@ -79,7 +79,8 @@ class _Workload:
     reads: frozenset[str] = frozenset()
     """Functions that change nothing."""
     without_argument: frozenset[str] = frozenset()
-    reads_collections: bool = False
+    collection_reads: frozenset[str] = frozenset()
+    """Functions that return collections."""
     is_known: bool = True
     is_customised: bool = False
     """Whether the model is a subclass of a built-in one that looks at values itself."""
@@ -87,14 +88,16 @@ class _Workload:
     @classmethod
     def of(cls, model: Model[Any] | None, calls: list[JepsenCall]) -> "_Workload":
         if model is None:
-            return cls(_READS, _READS | _DELETES, any(call.function == "append" for call in calls))
+            has_lists = any(call.function == "append" for call in calls)
+            return cls(_READS, _READS | _DELETES, _READS if has_lists else frozenset())
         base = next((each for each in BUILT_IN.values() if isinstance(model, each)), None)
         if base is None:
             return cls(is_known=False)
         methods = ("step", "validate", "partition")
         customised = any(getattr(type(model), each) is not getattr(base, each) for each in methods)
-        without_argument = frozenset(("acquire", "release") if base is Mutex else ("read", "dequeue"))
-        return cls(frozenset(("read",)), without_argument, base is Set, is_customised=customised)
+        without_argument = frozenset(("acquire", "release") if base is Mutex else ("read", "dequeue", "drain"))
+        collection_reads = frozenset(("read",) if base is Set else ("drain",) if base is Queue else ())
+        return cls(frozenset(("read",)), without_argument, collection_reads, is_customised=customised)
 
     def matters(self, call: JepsenCall) -> bool:
         """Whether the call may have changed or observed anything."""
@@ -109,7 +112,7 @@ class _Workload:
     def suggests_pairs(self, call: JepsenCall) -> bool:
         """Whether a call makes no sense on one object that holds pairs, given that every value is a pair."""
         key, value = call.argument
-        is_whole_read = self.reads_collections and call.function in self.reads and type(value) in _COLLECTIONS
+        is_whole_read = call.function in self.collection_reads and type(value) in _COLLECTIONS
         if not is_pair(key) and (call.function == "cas" or is_whole_read):
             return True
         if call.outcome != OK or not is_pair(call.result) or call.result[0] != key or call.result == call.argument:
@@ -289,7 +292,7 @@ class _JepsenKeys(Generic[Converted]):
                     "add the key, or pass --keys none if the history is one object",
                 )
             recording.skip(plain, SKIPPED)
-        forms = pairs.unwrap(recording, wrapped, workload.reads if workload.reads_collections else ())
+        forms = pairs.unwrap(recording, wrapped, workload.collection_reads)
         assigned.note([function for function, form in forms.items() if form == "bare"], _BARE)
         if "either" in forms.values():
             doubtful = [call for call in wrapped if forms.get(call.function) == "either"]

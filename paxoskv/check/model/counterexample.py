@@ -1,6 +1,6 @@
-"""Why a history does not fit a model: the longest valid order, and the operations that cannot follow it."""
+"""Why a history does not fit a model: an order that cannot go on, or what happened to the elements of a collection."""
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ from paxoskv.check.sentences import name, printable, when
 STEPS_MAX: Final = 1000
 """How many steps at the end of the order are described."""
 _STEPS_PRINTED: Final = 5
+_CALLS_PRINTED: Final = 8
 
 
 def describe_state(model: Model[Any], state: Hashable, notation: Notation) -> str:
@@ -65,6 +66,38 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
+class ElementAnomaly:
+    """What happened to the elements of a built-in queue or set, and the calls that prove it.
+
+    Attributes:
+        kind: "lost", "missed", "repeated", "invented", "overtaken", "resurrected" or "inconsistent".
+        elements: The elements concerned, as the history writes them. A long one is abbreviated.
+        at_least: To how many of `elements` it certainly happened. If that is not all, the history does not show which.
+        calls: Up to 1,000 calls, in the form of `Counterexample.steps`. The first has the impossible result. If there
+            are several certain elements, the calls are about the first of them.
+    """
+
+    kind: str
+    elements: tuple[str, ...]
+    at_least: int
+    calls: tuple[Step, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Convert the anomaly to data that `json.dumps` accepts.
+
+        Returns:
+            A dictionary with a key for each attribute.
+        """
+        calls = [step.to_json() for step in self.calls]
+        return {"kind": self.kind, "elements": list(self.elements), "at_least": self.at_least, "calls": calls}
+
+
+def by_start(steps: Iterable[Step]) -> list[Step]:
+    """The steps in the order in which their operations began."""
+    return sorted(steps, key=lambda step: step.operation.start)
+
+
+@dataclass(frozen=True, slots=True)
 class Counterexample:
     """Why operations do not fit a `Model`: the longest valid order, and the operations that cannot follow it.
 
@@ -73,24 +106,35 @@ class Counterexample:
     Each entry of `steps` and `blocked` has the attributes `operation` (the `ModelOperation`), `call` (the model's
     description of it) and `state` (the description of the state after it, or None if it is blocked).
 
+    A built-in queue or set with distinct elements has an `anomaly`, which says more. Its order then gets a search of
+    only 10,000 states. If that is too little, `order` and `steps` are empty, and `blocked` has the first call of the
+    anomaly.
+
     Attributes:
         order: The numbers of all operations in the order.
         steps: The last 1,000 operations of the order, described.
         state: The model's description of the state at the end of the order.
         blocked: The answered operations that could come next in real time, by finish time. The model rejects each.
+        anomaly: What happened to the elements of a queue or a set, or None.
     """
 
     order: tuple[int, ...]
     steps: tuple[Step, ...]
     state: str
     blocked: tuple[Step, ...]
+    anomaly: ElementAnomaly | None = None
 
     def lines(self) -> list[str]:
         """Summarize the counterexample for a terminal.
 
         Returns:
-            Lines without line breaks, which show the last five steps and the first five blocked operations.
+            Lines without line breaks, which show the first eight calls of the anomaly. Without an anomaly, they show
+                the last five steps and the first five blocked operations.
         """
+        if self.anomaly is not None:
+            calls = self.anomaly.calls
+            more = [f"  and {len(calls) - _CALLS_PRINTED:,} more"] if len(calls) > _CALLS_PRINTED else []
+            return ["calls that prove it:", *(f"  {step}" for step in by_start(calls[:_CALLS_PRINTED])), *more]
         shown = self.steps[-_STEPS_PRINTED:]
         omitted = len(self.order) - len(shown)
         lines = [f"longest valid order (last {len(shown)} steps):" if omitted else "longest valid order:"]
@@ -104,11 +148,13 @@ class Counterexample:
         """Convert the counterexample to data that `json.dumps` accepts.
 
         Returns:
-            A dictionary with the keys `order`, `steps`, `state` and `blocked`.
+            A dictionary with the keys `order`, `steps`, `state` and `blocked`, and `anomaly` if there is one.
         """
+        anomaly = {} if self.anomaly is None else {"anomaly": self.anomaly.to_json()}
         return {
             "order": list(self.order),
             "steps": [step.to_json() for step in self.steps],
             "state": self.state,
             "blocked": [step.to_json() for step in self.blocked],
+            **anomaly,
         }

@@ -63,7 +63,7 @@ class ModelTask:
             values = [self.initial, *((each.argument, each.result) for each in operations)]
             notation = operations[0].notation.restricted_to(values)
             operations = [replace(each, notation=notation) for each in operations]
-        return ModelTask, (self.key, self.model, operations, self.time_unit, self.keep_order, self.initial)
+        return type(self), (self.key, self.model, operations, self.time_unit, self.keep_order, self.initial)
 
     def decide(self, budget: int, tick: Tick) -> KeyVerdict:
         """Check the partition. Raises ModelError, and Stopped unless a violation is already known."""

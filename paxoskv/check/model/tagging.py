@@ -9,6 +9,7 @@ A tagged value still equals the untagged one and has its hash. A subclass of a b
 
 import enum
 import functools
+from collections.abc import Collection
 from typing import Any, Final
 
 from paxoskv.check.model.values import FrozenMap, Keyword, Symbol, Unquoted, freeze
@@ -128,6 +129,11 @@ def tag_types(value: Any, *, strings: bool = True) -> Any:
 def tag_model_value(value: Any) -> Any:
     """`tag_types` for a value that a model received. The reader has already tagged the strings that need it."""
     return value if type(value) in _PLAIN else tag_types(value, strings=False)
+
+
+def tag_elements(values: Collection[Any]) -> frozenset[Any]:
+    """The set of the `tag_model_value` of each value."""
+    return frozenset(values if _PLAIN.issuperset(map(type, values)) else map(tag_model_value, values))
 
 
 def is_tagged(value: object) -> bool:

@@ -5,17 +5,22 @@ from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 from typing import Final, NamedTuple
 
-from paxoskv.check.model.counterexample import Counterexample, Step
+from paxoskv.check.model.counterexample import Counterexample, ElementAnomaly, Step, by_start
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.report import document
 from paxoskv.check.report.key_prefix import common_prefix
-from paxoskv.check.sentences import name, printable, quote, when
+from paxoskv.check.sentences import count_of, name, printable, quote, when
 from paxoskv.check.verdict import KeyVerdict, Result
 
 _SECTIONS_MAX: Final = 20
 _ROWS_MAX: Final = 1000
 _CONTEXT_ROWS: Final = 10
 """Operations shown on each side of the point at which the order ends."""
+_PROOF_ROWS: Final = 12
+_BARS_NOTE: Final = (
+    '<p class="note">Bars run from call to response. They show order and overlap, not duration. '
+    "A pale bar is an unanswered call, which may take effect at any later time, or never.</p>"
+)
 _COLUMNS: Final = (
     ("Step", "step"),
     ("Client", "client"),
@@ -70,11 +75,33 @@ def _key_section(history: ModelHistory, verdict: KeyVerdict, prefix: bytes) -> I
     if verdict.key:
         yield f'<h2 class="{verdict.verdict.value}">Key {_text(quote(verdict.key.removeprefix(prefix)))}</h2>'
     yield f"<p>{_text(verdict.sentence or 'These operations are linearizable.')}</p>"
-    if verdict.counterexample is not None:
-        yield from _counterexample(history, verdict.key, verdict.counterexample)
+    if (example := verdict.counterexample) is not None:
+        if example.anomaly is not None:
+            yield from _anomaly(example.anomaly)
+        if example.order or example.anomaly is None:
+            yield from _counterexample(history, verdict.key, example)
+        yield _BARS_NOTE
     else:
         rows = _earliest(history, verdict.key, _ROWS_MAX, set(), "")
         yield _folded(f"Operations by start time ({len(rows):,} of {verdict.operations:,})", rows)
+
+
+def _anomaly(anomaly: ElementAnomaly) -> Iterator[str]:
+    def rows(steps: Sequence[Step]) -> list[_Row]:
+        culprit = anomaly.calls[0]
+        return [_Row("blocked" if step is culprit else "evidence", "", step) for step in by_start(steps)]
+
+    yield "<h2>Calls that prove it</h2>"
+    yield _steps(rows(anomaly.calls[:_PROOF_ROWS]))
+    if more := anomaly.calls[_PROOF_ROWS:]:
+        yield _folded(count_of(len(more), "more call"), rows(more))
+    yield '<p class="note">The result of the red call is impossible, given the others.</p>'
+    if len(anomaly.elements) > 1:
+        listed = ", ".join(anomaly.elements[:_ROWS_MAX])
+        if len(anomaly.elements) > _ROWS_MAX:
+            listed += f" and {len(anomaly.elements) - _ROWS_MAX:,} more"
+        summary = f"The {len(anomaly.elements):,} elements concerned"
+        yield f'<details><summary>{summary}</summary><p class="call">{_text(listed)}</p></details>'
 
 
 def _counterexample(history: ModelHistory, key: bytes, example: Counterexample) -> Iterator[str]:
@@ -90,8 +117,6 @@ def _counterexample(history: ModelHistory, key: bytes, example: Counterexample) 
     yield (
         '<p class="note">The red operations could come next in real time, but the model rejects each of them. The bug '
         "may be in one of them or in an earlier step. Grey operations are not part of the order.</p>"
-        '<p class="note">Bars run from call to response. They show order and overlap, not duration. '
-        "A pale bar is an unanswered call, which may take effect at any later time, or never.</p>"
     )
 
 

@@ -86,7 +86,7 @@ def test_ignored_entries_are_counted_by_reason() -> None:
         (call("acquire"), "--model mutex"),
         (call("enqueue", 1), "--model queue"),
         (call("add", 1) + call("read", result="[1]"), "--model set"),
-        (call("drain"), "no built-in model"),
+        (call("drain"), "--model queue"),
         (call("poll"), "Kafka"),
     ],
     ids=lambda value: value[:20],

@@ -6,6 +6,15 @@ from typing import Any
 
 from paxoskv.check import Model, ModelOperation, check
 from paxoskv.check.formats import read_for_model
+from paxoskv.check.models import Queue, Set
+
+
+class SearchedQueue(Queue):
+    """A subclass gets the general search, even if its elements are distinct."""
+
+
+class SearchedSet(Set):
+    """The same for a set."""
 
 
 def sequence(*calls: tuple[str, Any, Any], origin: int = 0) -> list[ModelOperation]:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from harness.browser import page_or_skip
 
-from check.model.histories import sequence
+from check.model.histories import SearchedQueue, SearchedSet, sequence
 from paxoskv.check import (
     Fault,
     Model,
@@ -37,7 +37,7 @@ OVERTAKEN = (("enqueue", 5, None), ("enqueue", 6, None), ("dequeue", None, 6))
 
 
 def test_a_violation_shows_the_longest_order_and_the_blocked_operation() -> None:
-    [found] = check(ModelHistory(Queue(), sequence(*OVERTAKEN))).violations
+    [found] = check(ModelHistory(SearchedQueue(), sequence(*OVERTAKEN))).violations
     assert found.counterexample.lines() == [
         "longest valid order:",
         "  1. enqueue(5) by client 1 (2.000 to 3.000 s); state: [5]",
@@ -54,7 +54,7 @@ def test_integer_times_stay_exact() -> None:
 
 
 def test_the_written_order_includes_an_unanswered_call_that_took_effect() -> None:
-    history = ModelHistory(Queue(), [*sequence(*OVERTAKEN), unanswered(9, "dequeue")])
+    history = ModelHistory(SearchedQueue(), [*sequence(*OVERTAKEN), unanswered(9, "dequeue")])
     target = io.StringIO()
     write_order(target, history, check(history, orders=True).keys[0])
     assert [json.loads(line)["number"] for line in target.getvalue().splitlines()] == [1, 2, 9, 3]
@@ -92,7 +92,7 @@ def test_a_long_history_keeps_the_whole_order_and_describes_its_end() -> None:
 
 
 def test_large_states_use_more_of_the_budget() -> None:
-    history = ModelHistory(Set(), sequence(*[("add", at, None) for at in range(400)]))
+    history = ModelHistory(SearchedSet(), sequence(*[("add", at, None) for at in range(400)]))
     assert check(history, budget=500).verdict is Verdict.UNKNOWN
     assert check(history).verdict is Verdict.OK
 

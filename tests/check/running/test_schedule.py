@@ -12,6 +12,7 @@ import pytest
 
 from check import stuck_models
 from check.generator import random_history, random_shape
+from check.model.histories import SearchedSet
 from paxoskv.check import History, KeyVerdict, ModelError, ModelHistory, ModelOperation, Verdict, check
 from paxoskv.check.models import Set
 from paxoskv.check.running import meter, schedule
@@ -26,7 +27,7 @@ def violation(key: bytes, adds: int) -> list[ModelOperation]:
     return [*concurrent, ModelOperation(adds, 0, "read", 2, 3, "ok", None, [], key)]
 
 
-def history_of(*adds: int, model: type[Set] = Set) -> ModelHistory:
+def history_of(*adds: int, model: type[Set] = SearchedSet) -> ModelHistory:
     return ModelHistory(model(), [each for at, count in enumerate(adds) for each in violation(b"%d" % at, count)])
 
 

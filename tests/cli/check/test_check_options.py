@@ -139,7 +139,8 @@ def test_a_user_model_runs_in_workers(tmp_path: Path, model: str, code: int, exp
 
 @pytest.mark.parametrize("timeout", ["1e-9", "0.3"])
 def test_a_timeout_leaves_the_verdict_undecided(timeout: str) -> None:
-    concurrent = "".join(f"{number} :{kind} :enqueue {number}\n" for kind in ("invoke", "ok") for number in range(40))
+    # The elements repeat, so the queue needs a search.
+    concurrent = "".join(f"{at} :{kind} :enqueue {at % 39}\n" for kind in ("invoke", "ok") for at in range(40))
     text = concurrent + "0 :invoke :dequeue nil\n0 :ok :dequeue 99\n"
     done = run("-", "--model", "queue", "--timeout", timeout, text=text)
     assert done.exit_code == 3
