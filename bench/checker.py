@@ -4,7 +4,8 @@ The large histories have many clients on one key: half reads, a quarter writes a
 about half of the clients busy at any time. A small one has 50 clients that append, with one hard key and plain
 violations on others.
 
-The model search is measured on long set histories, and on short register histories with many unanswered calls.
+The model search is measured on long histories of a set, a multi-register and a stream, and on short register histories
+with many unanswered calls.
 """
 
 import random
@@ -14,10 +15,20 @@ import tracemalloc
 from typing import Final
 
 from bench import measuring
-from bench.checker_models import HintedRegister, PlainSet, Register, register_history, set_history
+from bench.checker_models import (
+    HintedRegister,
+    PlainSet,
+    Register,
+    Stream,
+    multi_register_history,
+    register_history,
+    set_history,
+    stream_history,
+)
 from bench.measuring import Figures
 from paxoskv import check
 from paxoskv.check.history import GET, OK, PUT, SWAP, UNKNOWN, History, Operation, Row
+from paxoskv.check.models import MultiRegister
 
 OPERATIONS: Final = (10_000, 100_000, 1_000_000)
 OPERATIONS_QUICK: Final = (1_000,)
@@ -112,6 +123,8 @@ def run_models(quick: bool) -> Figures:
         f"set, {adds:,} adds, 1 client, own model": [check.ModelHistory(PlainSet(), set_history(adds, 1))],
         f"set, {adds:,} adds, 4 clients, own model": [check.ModelHistory(PlainSet(), set_history(adds, 4))],
         f"set, {adds:,} adds, 1 lost, own model": [check.ModelHistory(PlainSet(), set_history(adds, 1, lost=1))],
+        f"multi-register, {adds:,} calls": [check.ModelHistory(MultiRegister(), multi_register_history(0, adds))],
+        "stream, 1% timeouts, own model": [check.ModelHistory(Stream(), stream_history(0, adds // 10))],
     }
     for calls, stale_share in REGISTER_SHAPES:
         for name, model in (("no hints", Register()), ("both hints", HintedRegister())):

@@ -3,7 +3,7 @@
 import bisect
 import enum
 import math
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Any, Final
 
 from paxoskv.check.model.loading import load_class
@@ -235,14 +235,31 @@ class MultiRegister(BuiltInModel[_Registers]):
             raise ValueError("a txn that reads must return its accesses with the values that it read")
 
     def step(self, state: _Registers, operation: ModelOperation) -> Iterator[_Registers]:
-        registers = dict(state)
-        default = registers.get(_Default.REGISTER)
-        for action, register, value in _accesses(operation):
-            if action in _WRITES:
-                registers[tag_model_value(register)] = tag_model_value(value)
-            elif operation.answered and registers.get(tag_model_value(register), default) != tag_model_value(value):
-                return
-        yield frozenset(registers.items())
+        yield from self._prepare_step()(state, operation)
+
+    def _prepare_step(self) -> Callable[[_Registers, ModelOperation], list[_Registers]]:
+        # A search tries each operation in many states, so its accesses are decoded only once. The search keeps the
+        # operations alive, so their ids are not reused.
+        decoded: dict[int, list[tuple[bool, Hashable, Hashable]]] = {}
+        default_key = _Default.REGISTER
+
+        def step(state: _Registers, operation: ModelOperation) -> list[_Registers]:
+            steps = decoded.get(id(operation))
+            if steps is None:
+                steps = decoded[id(operation)] = [
+                    (is_write, tag_model_value(register), tag_model_value(value))
+                    for is_write, register, value in accesses(operation)
+                    if is_write or operation.answered
+                ]
+            registers = dict(state)
+            for is_write, register, value in steps:
+                if is_write:
+                    registers[register] = value
+                elif registers.get(register, registers.get(default_key)) != value:
+                    return []
+            return [frozenset(registers.items())]
+
+        return step
 
     def is_read_only(self, operation: ModelOperation) -> bool:
         return all(action in _READS for action, _, _ in _accesses(operation))

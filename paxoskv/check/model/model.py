@@ -7,7 +7,7 @@ import enum
 import inspect
 import os
 import traceback
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast
 
@@ -269,6 +269,10 @@ class BuiltInModel(Model[State]):
 
     def initial(self) -> State:
         return self._default_state if isinstance(self.__start, _Unset) else self.__start
+
+    def _prepare_step(self) -> Callable[[State, ModelOperation], Iterable[State]]:
+        """A function that does what `step` does, for one search. It may remember what it has learned of operations."""
+        return self.step
 
 
 def describe_error(error: BaseException) -> str:

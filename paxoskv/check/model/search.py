@@ -10,12 +10,12 @@ unanswered ones are optional. Four reductions preserve both the verdict and the 
   step itself, and still has the first operation to spare.
 - Of interchangeable unanswered operations, only the earliest unused one is tried.
 
-`hints` finds the read-only and the interchangeable operations, and `state_cache` runs the model.
+`hints` finds the read-only and the interchangeable operations, `windows` represents the placed ones, and `state_cache`
+runs the model.
 """
 
 import contextlib
 import itertools
-import math
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -25,6 +25,7 @@ from paxoskv.check.model.counterexample import STEPS_MAX, Counterexample, Step, 
 from paxoskv.check.model.hints import TransitionTable, declared_hints
 from paxoskv.check.model.model import Model, ModelOperation
 from paxoskv.check.model.state_cache import States
+from paxoskv.check.model.windows import Windows
 from paxoskv.check.running.meter import Meter
 from paxoskv.check.running.stopping import Stopped
 from paxoskv.check.sentences import name
@@ -81,9 +82,8 @@ class ModelTask:
             found.verdict = Verdict.UNKNOWN
             found.sentence = f"The budget of {meter.budget:,} states was exhausted without a verdict."
         else:
-            if deepest.pending:
+            if blocked := search.pending_operations(deepest):
                 found.verdict = Verdict.ILLEGAL
-                blocked = search.pending_operations(deepest)
                 try:
                     example = self._explain(deepest, blocked, states, meter)
                 except Stopped:
@@ -156,21 +156,15 @@ class _DefaultDescriptions(Model[None]):
 
 @dataclass(slots=True, eq=False)
 class _Node:
-    pending: tuple[int, ...]
-    """Indexes of the answered operations that can come next, by finish time."""
-    following: int
-    """Index of the first answered operation that is neither placed nor pending."""
+    first: int
+    mask: int
+    """With `first`, the answered operations that are placed. See `windows`."""
     state: Hashable
     used: int
     """Bit set of the unanswered operations that are placed."""
     parent: "_Node | None" = None
     operation: ModelOperation | None = None
     """The operation that leads here from `parent`."""
-
-    @property
-    def placed(self) -> int:
-        """The number of answered operations placed."""
-        return self.following - len(self.pending)
 
     def path(self) -> list[tuple[ModelOperation, Hashable]]:
         """The operations that lead here, each with the state after it."""
@@ -186,73 +180,88 @@ class _Search:
         self._states = states
         self._meter = meter
         self._comparisons = 0
-        self._visited: dict[Hashable, list[int]] = {}
+        self._visited: dict[Hashable, tuple[int, ...]] = {}
+        """By `first`, `mask` and state, the `used` of the best nodes so far."""
         by_start = sorted(operations, key=lambda each: each.start)
-        self._answered = [each for each in by_start if each.answered]
-        self._finishes = [math.inf if each.finish is None else each.finish for each in self._answered]
+        self._windows = Windows([each for each in by_start if each.answered])
+        self._answered = self._windows.operations
         self._unanswered = [each for each in by_start if each.outcome == "unknown"]
         self._hints = declared_hints(model, self._answered, self._unanswered, meter)
 
     def run(self) -> _Node:
         """The node with the most answered operations placed. Raises OutOfBudget."""
-        root = deepest = _Node(*self._admit([], 0), self._states.initial(), 0)
+        root = deepest = _Node(0, 0, self._states.initial(), 0)
         table = TransitionTable(self._states, root.state, self._answered, self._unanswered, self._meter)
         detours, detours_per_row = 0, 1 + (len(self._answered) + len(self._unanswered)) // _STEPS_PER_DETOUR
-        stack = [iter([root])]
-        while stack and deepest.pending:
-            self._meter.poll()
+        placed_max, total = 0, len(self._answered)
+        stack = self._start(root)
+        while stack and placed_max < total:
             node = next(stack[-1], None)
             if node is None:
                 stack.pop()
-            elif self._visit(node):
-                stack.append(self._children(node))
-                if node.placed > deepest.placed:
-                    deepest = node
-                    continue
-                detours += 1
-                if not detours % detours_per_row and (proved := table.extend()) and proved != self._hints:
-                    # Each reduction relies on how the visited nodes were expanded, so the search starts over.
-                    self._hints, self._visited, stack = proved, {}, [iter([root])]
+                continue
+            stack.append(self._children(node))
+            if (placed := node.first + node.mask.bit_count()) > placed_max:
+                deepest, placed_max = node, placed
+                continue
+            detours += 1
+            if not detours % detours_per_row and (proved := table.extend()) and proved != self._hints:
+                # Each reduction relies on how the visited nodes were expanded, so the search starts over.
+                self._hints, self._visited = proved, {}
+                stack = self._start(root)
         return deepest
 
-    def pending_operations(self, node: _Node) -> list[ModelOperation]:
-        """The answered operations that real time allows after `node`."""
-        return [self._answered[index] for index in node.pending]
+    def _start(self, root: _Node) -> list[Iterator[_Node]]:
+        return [iter([root] if self._answered and self._visit(root.first, root.mask, root.state, root.used) else [])]
 
-    def _visit(self, node: _Node) -> bool:
-        """Record `node`. Returns False if a node that is at least as good was visited before."""
-        before = self._visited.setdefault((node.pending, node.following, node.state), [])
-        self._comparisons += len(before)
-        if self._comparisons >= _COMPARISONS_PER_STATE:
-            cost, self._comparisons = divmod(self._comparisons, _COMPARISONS_PER_STATE)
-            self._meter.charge(cost)
-        unused = ~node.used
-        for used in before:
-            if not used & unused:
-                return False
-        before[:] = [used for used in before if node.used & ~used]
-        before.append(node.used)
-        self._meter.charge(self._states.cost(node.state) + len(node.pending) // _PENDING_PER_STATE)
+    def pending_operations(self, node: _Node) -> list[ModelOperation]:
+        """The answered operations that real time allows after `node`, by finish time."""
+        bits, members = self._windows.bits, sorted(self._windows.members[node.first])
+        return [self._answered[index] for index in members if not node.mask & bits[index]]
+
+    def _visit(self, first: int, mask: int, state: Hashable, used: int) -> bool:
+        """Record a node. Returns False if one that is at least as good was visited before."""
+        key, only = (first, mask, state), (used,)
+        before = self._visited.setdefault(key, only)
+        if before is not only:
+            self._comparisons += len(before)
+            if self._comparisons >= _COMPARISONS_PER_STATE:
+                cost, self._comparisons = divmod(self._comparisons, _COMPARISONS_PER_STATE)
+                self._meter.charge(cost)
+            unused = ~used
+            for other in before:
+                if not other & unused:
+                    return False
+            self._visited[key] = (*[other for other in before if used & ~other], used)
+        self._meter.charge(self._states.cost(state) + len(self._windows.members[first]) // _PENDING_PER_STATE)
         return True
 
     def _children(self, node: _Node) -> Iterator[_Node]:
-        read_only = self._hints.read_only
-        for index in node.pending:
-            if read_only[index] and self._states.allows(node.state, self._answered[index]):
-                yield self._place(node, index, node.state)
+        """Yield the nodes that can follow, other than those that `_visit` rejects."""
+        windows, answered, states, read_only = self._windows, self._answered, self._states, self._hints.read_only
+        first, mask, used, bits = node.first, node.mask, node.used, windows.bits
+        pending = [index for index in windows.members[first] if not mask & bits[index]]
+        for index in pending:
+            if read_only[index] and states.allows(node.state, answered[index]):
+                position = windows.advance(first, mask | bits[index])
+                if self._visit(*position, node.state, used):
+                    yield _Node(*position, node.state, used, node, answered[index])
                 return
-        for index in node.pending:
+        for index in pending:
             if not read_only[index]:
-                for state in self._states.step(node.state, self._answered[index]):
-                    yield self._place(node, index, state)
-        limit = self._finishes[node.pending[0]]
+                for state in states.step(node.state, answered[index]):
+                    position = windows.advance(first, mask | bits[index])
+                    if self._visit(*position, state, used):
+                        yield _Node(*position, state, used, node, answered[index])
+        limit = windows.finishes[first]
         for index, previous in self._hints.previous_equal.items():
             operation = self._unanswered[index]
             if operation.start > limit:
                 break
-            if not node.used >> index & 1 and (previous is None or node.used >> previous & 1):
+            if not used >> index & 1 and (previous is None or used >> previous & 1):
                 for state in self._step_unanswered(node, operation):
-                    yield _Node(node.pending, node.following, state, node.used | 1 << index, node, operation)
+                    if self._visit(first, mask, state, used | 1 << index):
+                        yield _Node(first, mask, state, used | 1 << index, node, operation)
 
     def _step_unanswered(self, node: _Node, operation: ModelOperation) -> list[Hashable]:
         """The states that `operation` leads to, without those that it also leads to from an equally far parent."""
@@ -261,17 +270,3 @@ class _Search:
             direct = set(self._states.step(node.parent.state, operation))
             return [state for state in states if state not in direct]
         return states
-
-    def _place(self, node: _Node, index: int, state: Hashable) -> _Node:
-        others = list(node.pending)
-        others.remove(index)
-        return _Node(*self._admit(others, node.following), state, node.used, node, self._answered[index])
-
-    def _admit(self, pending: list[int], following: int) -> tuple[tuple[int, ...], int]:
-        """Extend `pending` with the operations that no unplaced operation precedes in real time."""
-        limit = self._finishes[pending[0]] if pending else math.inf
-        while following < len(self._answered) and self._answered[following].start <= limit:
-            pending.append(following)
-            limit = min(limit, self._finishes[following])
-            following += 1
-        return tuple(sorted(pending, key=self._finishes.__getitem__)), following

@@ -13,6 +13,7 @@ checkpoints: backtracking along a whole path repeats each step about once per le
 import collections
 import gc
 import sys
+import types
 from collections.abc import Generator, Hashable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
@@ -34,6 +35,8 @@ _HELD_MIN: Final = 2 * _CHECKPOINT_SPACING
 _STEPS_PER_SAMPLE: Final = 61
 """A prime, so that samples do not follow a repeating pattern of operations."""
 _OBJECTS_PER_SAMPLE: Final = 64
+_STATE_SOURCES: Final = (types.GeneratorType, list, Iterator)
+"""What `step` may return. The abstract class comes last, because testing for it is slow."""
 
 
 @dataclass(slots=True, eq=False)
@@ -119,10 +122,11 @@ class States:
 
     def allows(self, state: Hashable, operation: ModelOperation) -> bool:
         """Whether a read-only operation is possible in `state`. Raises ModelError."""
-        before = self.value(state)
+        before = self.value(state) if self._uses_handles else state
         values = self.step_value(before, operation)
-        if any(value is not before and value != before for value in values):
-            raise self._error(before, operation, "a read-only operation changed the state")
+        for value in values:
+            if value is not before and value != before:
+                raise self._error(before, operation, "a read-only operation changed the state")
         return bool(values)
 
     def step_value(self, value: Hashable, operation: ModelOperation) -> list[Hashable]:
@@ -130,7 +134,11 @@ class States:
         try:
             values: object = self._step(value, operation)
             # Not any iterable: a bare tuple state, or an (ok, state) pair, would be taken for several valid states.
-            if isinstance(values, (list, Iterator)):
+            if type(values) is list and len(values) < 2:
+                if values:
+                    hash(values[0])
+                return values[:]
+            if isinstance(values, _STATE_SOURCES):
                 return list(dict.fromkeys(values))
         except MemoryError:
             raise

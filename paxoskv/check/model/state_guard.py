@@ -52,7 +52,7 @@ def guard_step(model: Model[Any]) -> StepFunction:
     """`model.step` for one search. It raises StateError if it finds that a call changed the state it was given."""
     step = model.step
     if isinstance(model, BuiltInModel) and getattr(step, "__module__", "") == "paxoskv.check.models":
-        return step
+        return model._prepare_step()
     calls = next_inspection = 0
     allowance = _ALLOWANCE
     has_mutable = False

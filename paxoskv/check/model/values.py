@@ -3,8 +3,6 @@
 They compare as their base types do, so a model can write "read" for :read. `tagging` provides strict comparison.
 """
 
-import itertools
-import operator
 from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
 from typing import Any, Final, Self
 
@@ -111,8 +109,12 @@ def matches(first: Any, second: Any) -> bool:
     if isinstance(first, SEQUENCES) and isinstance(second, SEQUENCES):
         if len(first) != len(second):
             return False
-        unequal = itertools.compress(zip(first, second, strict=True), map(operator.ne, first, second))
-        return all(itertools.starmap(matches, unequal))
+        # This loop rejects most steps of a search, and `all()` would take several times as long.
+        for index, one in enumerate(first):
+            other = second[index]
+            if one != other and one is not other and not (isinstance(one, NESTED) and matches(one, other)):
+                return False
+        return True
     if isinstance(first, MAPS) and isinstance(second, MAPS):
         return _maps_match(first, second)
     return first is second or bool(first == second)

@@ -159,15 +159,21 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
 @pytest.mark.parametrize(
     ("name", "method", "old", "new"),
     [
-        ("equal times are ordered", "_Search._admit", "start <= limit", "start < limit"),
-        ("an unanswered call runs before it starts", "_Search._children", "operation.start > limit", "False"),
-        ("an unanswered call runs twice", "_Search._children", "not node.used >> index & 1 and", ""),
-        ("only one of equal unanswered calls runs", "_Search._children", " or node.used >> previous & 1", ""),
-        ("only the first next state counts", "States.step_value", "list(dict.fromkeys(values))", "list(values)[:1]"),
+        ("equal times are ordered", "windows:Windows._enter", "start <= self", "start < self"),
+        ("an unanswered call runs before it starts", "search:_Search._children", "operation.start > limit", "False"),
+        ("an unanswered call runs twice", "search:_Search._children", "not used >> index & 1 and", ""),
+        ("only one of equal unanswered calls runs", "search:_Search._children", " or used >> previous & 1", ""),
+        (
+            "only the first next state counts",
+            "state_cache:States.step_value",
+            "list(dict.fromkeys(values))",
+            "list(values)[:1]",
+        ),
+        ("concurrent calls share a bit", "windows:Windows._enter", "1 << len(members)", "1 << len(members) % 3"),
     ],
 )
 def test_brute_force_catches_a_broken_search(name: str, method: str, old: str, new: str) -> None:
-    mutant = Mutant(name, "model search", f"paxoskv.check.model.search:{method}", old, new)
+    mutant = Mutant(name, "model search", f"paxoskv.check.model.{method}", old, new)
     # A semaphore counts unanswered acquires, so a search that repeats one would never end.
     subjects = [subject for kind, subject in SUBJECTS.items() if kind != "semaphore"]
     with planted(mutant), pytest.raises(AssertionError):

@@ -104,7 +104,7 @@ SEARCH, TABLE, STATES = "model.search:_Search.", "model.hints:TransitionTable.",
     [
         ("an answered call is overwritten", SEARCH + "_step_unanswered", " and node.parent.used != node.used", ""),
         ("any direct step counts", SEARCH + "_step_unanswered", "state not in direct", "not direct"),
-        ("a restart keeps the visited nodes", SEARCH + "run", "proved, {},", "proved, self._visited,"),
+        ("a restart keeps the visited nodes", SEARCH + "run", "proved, {}", "proved, self._visited"),
         ("an incomplete table is used", TABLE + "extend", "len(self._rows) == len(self._values)", "True"),
         (
             "a step that may stay is read-only",
