@@ -142,6 +142,22 @@ class RowFormatter:
         """The call, client, time interval and outcome."""
         return describe(self._columns.operation(b"", row), self._unit, self._notation)
 
+    def stale_read(self, row: int, newer: int) -> str:
+        """Say that a read returned a value although the operation `newer`, which it followed, had a later one.
+
+        The text has no full stop. It is empty unless both operations show their values, and those differ.
+        """
+        read, other = self._columns.operation(b"", row), self._columns.operation(b"", newer)
+        is_write = other.kind in ("put", "cas", "swap") and other.outcome == "ok"
+        old, new = read.result, other.argument if is_write else other.result if other.kind == "get" else None
+        if read.kind != "get" or not isinstance(old, bytes) or not isinstance(new, bytes) or old == new:
+            return ""
+        at = f" at version {read.version}" if read.version else ""
+        return (
+            f"client {name(read.client)} ({when(read, self._unit)}) read {self.value(old)}{at}, "
+            f"which {self.value(new)} had already overwritten: before the read began, {self.describe(newer)}"
+        )
+
     def value(self, value: Value) -> str:
         """A value in the history's notation."""
         return quote(value, self._notation)

@@ -14,7 +14,7 @@ def explain(*calls):
         for client, (start, finish, kind, fields) in enumerate(calls)
     ]
     [violation] = check(read(io.BytesIO("\n".join(lines).encode()))).violations
-    return re.sub(r" by client \d \(.*?\)", "", violation.sentence)
+    return re.sub(r"( by client)? \d \(.*?\)", "", violation.sentence)
 
 
 def test_a_read_that_orders_overlapping_writes_is_shown_with_its_value():
@@ -24,8 +24,25 @@ def test_a_read_that_orders_overlapping_writes_is_shown_with_its_value():
         (5, 6, "get", {"result": "new"}),
         (7, 8, "get", {"result": "old"}),
     ) == (
-        'Get returned "old", but before it began put "new" succeeded. The latter is newer: '
-        'put "old" succeeded before get began, and that call saw "new".'
+        'Client read "old", which "new" had already overwritten: before the read began, put "new" succeeded. '
+        'The latter is newer: put "old" succeeded before get began, and that call saw "new".'
+    )
+
+
+def test_a_stale_read_names_both_values_if_versions_or_a_cas_order_the_writes():
+    assert explain(
+        (1, 2, "put", {"value": "0-0", "version": 1}),
+        (3, 4, "put", {"value": "0-1", "version": 2}),
+        (5, 6, "get", {"result": "0-0", "version": 1}),
+    ).startswith('Client read "0-0" at version 1, which "0-1" had already overwritten: ')
+    assert (
+        explain(
+            (1, 2, "put", {"value": "0-0"}),
+            (3, 4, "cas", {"expected": "0-0", "value": "0-1"}),
+            (5, 6, "get", {"result": "0-0"}),
+        )
+        == 'Client read "0-0", which "0-1" had already overwritten: before the read began, '
+        'cas "0-0" to "0-1" succeeded.'
     )
 
 

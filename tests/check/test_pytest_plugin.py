@@ -102,7 +102,7 @@ def test_the_documented_example_fails_for_a_store_with_stale_reads(tmp_path: Pat
     done = run_pytest(write_store_example(tmp_path, stale=True))
     assert done.returncode == 1
     assert "the history is not linearizable" in done.stdout
-    assert re.search(r'^key "[xy]": Get by client \w+', done.stdout, re.MULTILINE)
+    assert re.search(r'^key "[xy]": (Get by c|C)lient \w+', done.stdout, re.MULTILINE)
     assert "Traceback" not in done.stdout
     assert done.stdout.count("the history is not linearizable") <= 2, "once, and once in the summary"
     path = Path(re.search(r"^report: (.*)$", done.stdout, re.MULTILINE).group(1))  # type: ignore[union-attr]

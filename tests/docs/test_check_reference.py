@@ -19,8 +19,8 @@ GROUPS = {
     "files": ["read", "read_transactions", "write", "write_jsonl", "write_html", "Unreadable"],
 }
 # The page gives one line to each of these, and links to its source.
-DATA_CLASSES = ["KeyVerdict", "Counterexample", "Anomaly", "Edge", "History", "Operation", "ModelHistory"]
-DATA_CLASSES += ["ModelOperation", "TransactionHistory", "Transaction", "Fault", "Keying"]
+DATA_CLASSES = ["KeyVerdict", "Counterexample", "ElementAnomaly", "Anomaly", "Edge", "History", "Operation"]
+DATA_CLASSES += ["ModelHistory", "ModelOperation", "TransactionHistory", "Transaction", "Fault", "Keying"]
 BRIEF = qualify(
     Recorder="initially history now fault",
     Model="initial validate partition is_read_only describe_operation describe_state",

@@ -54,7 +54,9 @@ def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(
     done = run(tmp_path, example(GUIDE, "class Store"))
     assert done.returncode == 1
     assert done.stdout.count("the history is not linearizable\n") == 1, "the verdict is printed once"
-    assert_both_say("but before it began put", example(GUIDE, "the history is not linearizable"), done.stdout)
+    assert "had already overwritten" in example(GUIDE, "the history is not linearizable")
+    # Depending on thread timing, the stale read may also have found the key absent.
+    assert re.search("had already overwritten|the key was absent only before the first write", done.stdout)
     (report,) = re.findall(r"^report: (.*)$", done.stdout, re.MULTILINE)
     assert Path(report).is_relative_to(tmp_path / "tmp")
     assert "Not linearizable" in Path(report).read_text(encoding="utf-8")
@@ -106,7 +108,7 @@ def test_the_command_and_the_library_explain_the_stale_read(tmp_path, monkeypatc
     assert_shown(shown, invoke(command, codes=[1]))
     Path("report.html").unlink()
     exec(example(GUIDE, "write_html("), {})
-    assert 'returned "apple", but before it began put "pear"' in capsys.readouterr().out
+    assert 'read "apple", which "pear" had already overwritten' in capsys.readouterr().out
     assert "Not linearizable" in Path("report.html").read_text(encoding="utf-8")
 
 
@@ -114,6 +116,13 @@ def test_the_mutex_model_rejects_two_holders(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("lock.edn").write_text(example(MODEL_GUIDE, ":f :acquire"))
     [(command, shown)] = transcript(example(MODEL_GUIDE, "--model mutex"))
+    assert_shown(shown, invoke(command, codes=[1]))
+
+
+def test_the_queue_model_names_the_lost_element(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("queue.edn").write_text(example(MODEL_GUIDE, ":f :drain"))
+    [(command, shown)] = transcript(example(MODEL_GUIDE, "--model queue"))
     assert_shown(shown, invoke(command, codes=[1]))
 
 

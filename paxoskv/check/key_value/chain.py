@@ -343,16 +343,13 @@ class Chain:
             )
             raise Violated(f"{fmt.describe(early)}, although before it began {already}.", early, late)
         witness = [early, late]
-        text = f"{fmt.describe(early)}, which had been overwritten before it began: "
-        if self.writers.get(high or 0) == late:
-            text += f"{fmt.describe(late)}."
-        else:
-            text += f"{fmt.describe(late)}."
-            if high in self.writers:
-                witness.append(self.writers[high])
+        text = fmt.stale_read(early, late) if noun == "version" else ""
+        text = text or f"{fmt.describe(early)}, which had been overwritten before it began: {fmt.describe(late)}"
+        if high in self.writers and self.writers[high] != late:
+            witness.append(self.writers[high])
         if low in self.writers:
             witness.append(self.writers[low])
-        raise Violated(text, *witness)
+        raise Violated(f"{text}.", *witness)
 
     def _explain_list(self, early: int, late: int) -> None:
         """Report two appends that appear in the list against their real-time order."""

@@ -334,12 +334,14 @@ class Zones:
         source = self._before[cluster]
         replacer = self._writers[cluster]
         witness = [late, first, replacer]
-        text = f"{fmt.describe(late)}, but before it began {fmt.describe(first)}"
+        stale = fmt.stale_read(late, first)
+        text = stale or f"{fmt.describe(late)}, but before it began {fmt.describe(first)}"
         if first != replacer:
             text += f", a newer value written by {fmt.identify(replacer)}"
         if late != self._writers[source] and source != _INITIAL:
             witness.append(self._writers[source])
-        raise Violated(f"{text}, so the older value had already been replaced.", *dict.fromkeys(witness))
+        text += "." if stale else ", so the older value had already been replaced."
+        raise Violated(text, *dict.fromkeys(witness))
 
     def _explain_cycle(self) -> None:
         reached = set()
@@ -371,13 +373,14 @@ class Zones:
         late = max(members[0], key=starts.__getitem__)
         newer = min(members[1], key=finishes.__getitem__)
         witness = [late, newer]
-        text = f"{fmt.describe(late)}, but before it began {fmt.describe(newer)}"
+        stale = fmt.stale_read(late, newer)
+        text = stale or f"{fmt.describe(late)}, but before it began {fmt.describe(newer)}"
         if one == _INITIAL:
             if self._value_of(late) == self._form.initial:
                 held = "was absent" if self._form.initial is None else f"held {fmt.value(self._form.initial)}"
                 text += f", and the key {held} only before the first write."
             else:
-                text += ", and the returned value had been overwritten by then."
+                text += "." if stale else ", and the returned value had been overwritten by then."
         else:
             older = min(members[0], key=finishes.__getitem__)
             then = max(members[1], key=starts.__getitem__)
