@@ -31,9 +31,14 @@ async def watching(kv: paxoskv.Client, keys: Sequence[bytes], recorder: CallReco
             await task
 
 
+def _new_watcher(recorder: CallRecorder) -> str:
+    """A client name that tells a report's reader why these reads are slow: each lasts until its key changes."""
+    return f"watcher {recorder.new_client()}"
+
+
 async def _follow(kv: paxoskv.Client, key: bytes, recorder: CallRecorder, latest: dict[bytes, paxoskv.Event]) -> None:
     # A key is read only after its next event is requested, so these reads do not overlap, and must be in order.
-    client, asked_at = recorder.new_client(), recorder.now()
+    client, asked_at = _new_watcher(recorder), recorder.now()
     async for event in kv.watch(key):
         latest[key] = event
         recorder.record_read(client, event.key, asked_at, event.value, event.version)
@@ -47,6 +52,8 @@ async def _catch_up(kv: paxoskv.Client, key: bytes, recorder: CallRecorder, late
     with contextlib.suppress(paxoskv.PaxosKVError):  # The final reads report an unavailable key.
         while (await kv.get(key)).version != latest[key].version:
             if recorder.now() > deadline:
-                recorder.record_read(recorder.new_client(), key, recorder.now(), latest[key].value, latest[key].version)
+                recorder.record_read(
+                    _new_watcher(recorder), key, recorder.now(), latest[key].value, latest[key].version
+                )
                 return
             await asyncio.sleep(_THINK_S)

@@ -47,3 +47,4 @@ async def test_a_watch_may_skip_values_but_not_miss_the_last_or_reorder_or_inven
             kv.written.put_nowait(None)
             await kv.written.join()
     assert check.check(recorder.history()).verdict.value == verdict
+    assert {str(call.client).split()[0] for call in recorder.history() if call.kind == "get"} == {"watcher"}
