@@ -8,9 +8,15 @@ other seeds. A timer adds a few faults for an application that only waits.
 Faults that stop calls are independent of those that the cluster masks, because a test would otherwise run to its end
 behind one masked fault. Their total time is limited, so every run ends with a healthy cluster. None loses data or
 changes a clock: all guarantees hold throughout.
+
+A lock without fencing fails only if its holder is cut off between a read and a write, while another worker is waiting.
+Random faults rarely hit that moment, and early ones separate the workers so that they never compete. With
+`isolate_clients`, some seeds therefore *lie in wait*: no request draws a fault until one of a holder's writes does.
+That write is held back, and its client is cut off.
 """
 
 import asyncio
+import contextlib
 import random
 from collections import Counter
 from typing import Final, NamedTuple
@@ -21,6 +27,7 @@ from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.nodes import Cluster
+from paxoskv.testing.holders import Holders
 from paxoskv.testing.sandbox import ApplicationLoop
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -39,6 +46,8 @@ _MASKED: Final = {
 # On both sides of the client's default timeout, and of the default TTL of a lock.
 _DURATIONS_S: Final = (0.1, 1.0, 7.0, 7.0, 12.0)
 _ISOLATIONS_S: Final = (7.0, 12.0, 12.0)
+# How long a holder stays cut off after its TTL, for a successor to do its work.
+_SUCCESSOR_S: Final = (1.5, 1.5, 9.0)
 _TOTAL_S_MAX: Final = 72.0
 # A write whose timeout outlasts all faults loads a test's data, and should succeed. A key keeps the result for a resend
 # for only 5 s, so the faults that begin during such a write are brief.
@@ -46,6 +55,8 @@ _BRIEF_S: Final = 1.0
 _CALL_S: Final = 0.003
 _WORK_S: Final = 0.05
 _IDLE_S: Final = 10.0
+_WAITING_SHARE: Final = 0.4
+"""The share of the seeds that lie in wait. They test little if the application has no locks."""
 
 
 class _Request(NamedTuple):
@@ -67,6 +78,10 @@ class RandomFaults(Nemesis):
         self._dice = cluster.world.new_rng("faults")
         self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0))
         """The chance that the first request from a place sets off a fault, while all of the total time is left."""
+        # A generator of its own leaves the other seeds as they are without this feature.
+        lies_in_wait = application.separates_clients and cluster.world.new_rng("holders").random() < _WAITING_SHARE
+        self._holders = Holders() if lies_in_wait else None
+        """Set for as long as the run lies in wait."""
         self._left_s = _TOTAL_S_MAX
         self._repeats: Counter[object] = Counter()
         self._greeted: set[Transport] = set()
@@ -90,7 +105,8 @@ class RandomFaults(Nemesis):
         if connection not in self._greeted:  # Sparing the handshake lets an application start.
             self._greeted.add(connection)
             return
-        request = _first_request(data) if isinstance(connection.get_protocol(), Connection) else _Request("redis")
+        is_native = isinstance(connection.get_protocol(), Connection)
+        request = _first_request(data) if is_native else _Request("redis")
         if request is None or self._loop is None or not self._loop.is_alive:
             return
         if not self._sender:
@@ -98,11 +114,30 @@ class RandomFaults(Nemesis):
         self._latest[connection] = request, connection.received_bytes
         self.has_hit_call |= self._active > 0
         place = request.kind, self._application.take_call_site()
-        if self._world.scheduler.now >= self._ends_at[True]:  # Retries during a fault do not count as repeats.
-            self._sender = connection.route[0]
-            self._repeats[place] += 1
-            if self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
+        now = self._world.scheduler.now
+        is_eligible = self._holders is None or (is_native and self._holders.record(connection.route[0], data, now))
+        if now < self._ends_at[True]:  # Retries during a fault do not count as repeats.
+            return
+        self._sender = connection.route[0]
+        self._repeats[place] += is_eligible
+        if is_eligible and self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
+            if self._holders is None:
                 self._draw()
+            else:
+                self._cut_off_holder(connection)
+
+    def _cut_off_holder(self, connection: Transport) -> None:
+        """Isolate the client that is sending a write, and stop lying in wait."""
+        assert self._holders is not None
+        # The shorter the isolation, the likelier it is that the write is still pending when the isolation ends.
+        left_s = self._holders.held_until(self._sender) - self._world.scheduler.now
+        seconds = min(round(max(left_s, 0) + self._dice.choice(_SUCCESSOR_S), 1), max(_ISOLATIONS_S))
+        self._holders = None
+        if isolation := self._start("isolate_client", 0.0, seconds):
+            # The isolation begins in the next batch of the nemesis. By then the write could have arrived.
+            held_back = contextlib.ExitStack()
+            held_back.enter_context(self._counted_in(self._network.blocked, [connection.route]))
+            isolation.add_done_callback(lambda _: held_back.close())
 
     def _unanswered(self) -> list[_Request]:
         latest = self._latest.items()
@@ -114,21 +149,27 @@ class RandomFaults(Nemesis):
             self._draw()
 
     def _draw(self) -> None:
-        """Start a random fault, unless one of its group is under way or too little of the total time is left."""
-        assert self._loop is not None
-        dice, now = self._dice, self._world.scheduler.now
+        """Start a random fault."""
+        dice = self._dice
         [kind] = dice.choices(list(self._weights), list(self._weights.values()))
         seconds, delay_s = dice.choice(_DURATIONS_S), dice.choice((0.0, _CALL_S * dice.random()))
         if kind == "isolate_client":  # Before the request arrives, or while the client works with the reply.
             seconds, delay_s = dice.choice(_ISOLATIONS_S), dice.choice((0.0, _WORK_S))
         elif any([request.is_loading for request in self._unanswered()]):
             seconds = min(seconds, _BRIEF_S)
+        self._start(kind, delay_s, seconds)
+
+    def _start(self, kind: str, delay_s: float, seconds: float) -> "asyncio.Task[None] | None":
+        """Start a fault, unless one of its group is under way or too little of the total time is left."""
+        assert self._loop is not None
+        now = self._world.scheduler.now
         ends_at = now + delay_s + seconds
         added_s = max(0.0, ends_at - max(now, *self._ends_at.values()))
-        if now >= self._ends_at[kind in _STOPPING] and added_s <= self._left_s:
-            self._ends_at[kind in _STOPPING] = ends_at
-            self._left_s -= added_s
-            self._loop.create_task(self._inject(kind, delay_s, seconds))
+        if now < self._ends_at[kind in _STOPPING] or added_s > self._left_s:
+            return None
+        self._ends_at[kind in _STOPPING] = ends_at
+        self._left_s -= added_s
+        return self._loop.create_task(self._inject(kind, delay_s, seconds))
 
     async def _inject(self, kind: str, delay_s: float, seconds: float) -> None:
         await asyncio.sleep(delay_s)

@@ -10,8 +10,6 @@ import functools
 import gc
 import importlib
 import ipaddress
-import itertools
-import math
 import os
 import random
 import socket
@@ -28,6 +26,7 @@ from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.link import Link
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.world import World
+from paxoskv.testing.tasks import WatchedTask, WatchingLoop
 
 _BUSY_BATCHES_MAX: Final = 100_000
 _CLOCK_READS_MAX: Final = 1_000_000
@@ -55,48 +54,15 @@ class SimulationError(Exception):
     """The simulator cannot run this code, the test did not end, or a simulated node failed by itself."""
 
 
-class _ApplicationTask(asyncio.Task[Any]):
-    """A task that hashes by order of creation, and whose failure the application's clean-up does not hide.
-
-    asyncio keeps tasks in sets, whose order would otherwise follow their addresses. It also counts a dead task's
-    exception as retrieved after `cancel()`, and after the `gather(return_exceptions=True)` that usually follows.
-    """
-
-    _was_cancelled_too_late = False
-
-    def __init__(self, coroutine: Any, *, loop: Any, **options: Any) -> None:
-        self._number: int = next(loop.task_numbers)
-        super().__init__(coroutine, loop=loop, **options)
-
-    def __hash__(self) -> int:
-        return self._number
-
-    def cancel(self, msg: Any = None) -> bool:
-        if self._log_traceback and _is_application(sys._getframe(1)):
-            self._was_cancelled_too_late = True
-            return False
-        return super().cancel(msg)
-
-    def exception(self) -> BaseException | None:
-        caller = sys._getframe(1)
-        if self._was_cancelled_too_late and not _is_application(caller) and caller.f_locals.get("return_exceptions"):
-            return self._exception
-        return super().exception()
-
-
-class ApplicationLoop(ProcessLoop):
+class ApplicationLoop(WatchingLoop):
     """The loop of the application's process. `fail` gets each error that ends the run.
 
     With `separates_clients`, each paxoskv client connects from its own address, so a fault can cut it off alone.
     """
 
-    retrieval_s = -math.inf
-    task_class = _ApplicationTask
-
     def __init__(self, world: World, fail: Callable[[BaseException], None], separates_clients: bool) -> None:
         super().__init__(world.add_host("application"), world.network, world.scenario.batch_s, fail)
         self.rng = world.new_rng("urandom")
-        self.task_numbers = itertools.count()
         self.separates_clients = separates_clients
         self._world = world
         self._client_addresses: dict[object, str] = {}
@@ -146,6 +112,8 @@ class ApplicationLoop(ProcessLoop):
                 if _is_application(frame):
                     site.append((frame.f_code, frame.f_lineno))
                 frame = frame.f_back
+        elif frame.f_code is asyncio.shield.__code__:
+            return self.create_shield()
         self._call_site = site or self._call_site
         return super().create_future()
 
@@ -298,6 +266,8 @@ def sandbox(seed: int) -> Iterator[None]:
             real = getattr(module, name)
             undo.callback(setattr, module, name, real)
             setattr(module, name, _either(real, simulated))
+        undo.callback(setattr, asyncio, "Task", asyncio.Task)
+        asyncio.Task = WatchedTask  # type: ignore[misc]
         undo.callback(random.setstate, random.getstate())
         random.seed(seed)
         undo.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())

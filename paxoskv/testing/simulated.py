@@ -39,7 +39,8 @@ def simulate(
 
     The first failure ends the search. Its exception is raised with a note that lists the faults and says how to replay
     the seed. An exception that a background task raises and nobody retrieves is a failure too, even if the test cancels
-    the dead task. During a run, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset.
+    the dead task. Only a task that is built with the class of `from asyncio import Task` loses its exception that way.
+    During a run, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset.
 
     After a pass with random faults, a line on standard error says how many runs had one during a call. If none did,
     there is also a `RuntimeWarning`, unless `PAXOSKV_TEST_SEED` is set.
@@ -50,7 +51,8 @@ def simulate(
             seed runs.
         faults: Whether to inject random faults. Without them, seeds still vary the order and timing of messages.
         isolate_clients: Whether the random faults also cut one client off from all nodes, for up to 12 s, while the
-            other clients go on. Use it to test locks, leases and elections, with one client for each worker.
+            other clients go on. Some seeds aim at a write by the holder of a lock or a lease. Use it to test locks,
+            leases and elections, with one client for each worker.
         mode: "paxos" or "raft".
         nodes: The number of nodes, from 1 to 9.
         time_limit: The virtual seconds that one run may take.

@@ -49,6 +49,44 @@ def test_isolating_clients_finds_a_lock_without_fencing():
         load(example(GUIDE, "def sign_up").replace(".check_lock(lock)", ""))["test_no_guest_is_lost"]()
 
 
+def sign_up_test(work_s, *, is_fenced, options="", timeout=30):
+    """The guide's test with another amount of work under the lock."""
+    changes = {
+        "await asyncio.sleep(1)": f"await asyncio.sleep({work_s})" if work_s else "pass",
+        "isolate_clients=True": f"isolate_clients=True, {options}",
+        "timeout=30": f"timeout={timeout}",
+    }
+    if not is_fenced:
+        changes['atomic().check_lock(lock).put("guests", guests + name).commit()'] = 'put("guests", guests + name)'
+    source = example(GUIDE, "def sign_up")
+    for old, new in changes.items():
+        assert old in source
+        source = source.replace(old, new)
+    return source
+
+
+@pytest.mark.parametrize(
+    ("work_s", "timeout", "mode"), [(0, 30, "paxos"), (0.01, 30, "paxos"), (1, 30, "paxos"), (0, 5, "raft")]
+)
+def test_the_default_seeds_find_a_plain_put_under_a_lock_however_short_the_work(work_s, timeout, mode):
+    source = sign_up_test(work_s, is_fenced=False, options=f"mode={mode!r}", timeout=timeout)
+    with pytest.raises(AssertionError, match="isolate-client") as failure:
+        load(source)["test_no_guest_is_lost"]()
+    [seeds] = re.findall(r"seeds=\[\d+\]", failure.value.__notes__[0])
+    load(sign_up_test(work_s, is_fenced=True, options=f"mode={mode!r}, {seeds}", timeout=timeout))[
+        "test_no_guest_is_lost"
+    ]()
+
+
+def test_a_key_with_a_ttl_counts_as_a_lock():
+    source = sign_up_test(0, is_fenced=False).replace(
+        'lock = kv.lock("locks/guests", ttl=3)', "await asyncio.sleep(0.001)"
+    )
+    source = source.replace("lock.acquire()", 'kv.put("own", name, if_version=0, ttl=3)')
+    with pytest.raises(AssertionError, match="isolate-client"):
+        load(source.replace("lock.release()", 'kv.delete("own")'))["test_no_guest_is_lost"]()
+
+
 def test_the_fenced_lock_passes_the_default_seeds():
     load(example(GUIDE, "def sign_up"))["test_no_guest_is_lost"]()
 

@@ -21,6 +21,7 @@ import pytest
 import redis
 
 import paxoskv
+from paxoskv.client.background import Background
 from paxoskv.testing import SimulationError, simulate, start_cluster
 
 once = partial(simulate, seeds=1, faults=False)
@@ -126,6 +127,65 @@ def test_the_application_may_handle_the_failure_of_a_task_that_it_has_cancelled(
     cancel_a_dead_task(lambda task: task)
     cancel_a_dead_task(asyncio.gather)
     cancel_a_dead_task(lambda task: asyncio.sleep(0, task.exception()))
+
+
+async def dying_job():
+    raise KeyError("background")
+
+
+@pytest.mark.parametrize("start", ["create_task", "Task", "gather", "shield"])
+@pytest.mark.parametrize("stop", ["never", "exit stack", "timer"])
+def test_a_dead_task_is_noticed_however_it_was_started_and_stopped(start, stop):
+    async def scenario(cluster):
+        with contextlib.ExitStack() as stack:
+            running = getattr(asyncio, start)(dying_job())
+            kept.append(running)  # asyncio itself reports a future that is freed in time.
+            if stop == "exit stack":
+                stack.callback(running.cancel)
+            elif stop == "timer":
+                asyncio.get_running_loop().call_later(0.1, running.cancel)
+            await asyncio.sleep(1)
+            if handles:
+                with pytest.raises(KeyError):
+                    await running
+
+    kept, handles = [], False
+    with pytest.raises(KeyError, match="background"):
+        once(scenario)
+    handles = True
+    once(scenario)
+
+
+def test_a_task_of_a_class_that_was_imported_before_the_run_is_noticed_and_is_a_task():
+    async def scenario(cluster):
+        kept.append(imported(dying_job()))
+        assert isinstance(kept[0], asyncio.Task)
+        assert isinstance(asyncio.current_task(), asyncio.Task)
+        await asyncio.sleep(1)
+
+    kept, imported = [], asyncio.Task
+    with pytest.raises(KeyError, match="background"):
+        once(scenario)
+    assert asyncio.Task is imported
+
+
+def test_cancelling_a_gather_just_as_one_of_its_tasks_fails_is_no_unnoticed_failure():
+    async def scenario(cluster):
+        gathered = asyncio.gather(dying_job(), asyncio.sleep(1), return_exceptions=True)
+        asyncio.get_running_loop().call_soon(gathered.cancel)
+        with pytest.raises(asyncio.CancelledError):
+            await gathered
+
+    once(scenario)
+
+
+def test_the_client_may_discard_the_failure_of_its_own_task():
+    async def scenario(cluster):
+        task = Background().start(dying_job())
+        await asyncio.sleep(1)
+        task.cancel()
+
+    once(scenario)
 
 
 def test_blocking_clients_from_before_the_run_cannot_reach_their_cluster(monkeypatch):
