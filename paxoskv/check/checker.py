@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from paxoskv.check.diagnosis.observation import is_blind
+from paxoskv.check.diagnosis.observation import describe_unanswered_ending, is_blind
 from paxoskv.check.elements.task import ElementTask, has_element_check
 from paxoskv.check.history import KINDS, OUTCOMES, History
 from paxoskv.check.key_value.checker import KeyValueTask
@@ -89,6 +89,8 @@ def check(
     is_pass = result.operations and result.verdict is Verdict.OK
     if is_pass and not has_get and is_blind(history, schedule.is_past_deadline):
         result.warnings.append("nothing was ever read, so a store that loses every write would pass too")
+    elif is_pass and (warning := describe_unanswered_ending(history)):
+        result.warnings.append(warning)
     return result
 
 

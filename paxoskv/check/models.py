@@ -3,7 +3,7 @@
 import bisect
 import enum
 import math
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any, Final
 
 from paxoskv.check.model.loading import load_class
@@ -235,9 +235,14 @@ class MultiRegister(BuiltInModel[_Registers]):
             raise ValueError("a txn that reads must return its accesses with the values that it read")
 
     def step(self, state: _Registers, operation: ModelOperation) -> Iterator[_Registers]:
-        yield from self._prepare_step()(state, operation)
+        yield from self._new_step()(state, operation)
 
-    def _prepare_step(self) -> Callable[[_Registers, ModelOperation], list[_Registers]]:
+    def _prepare_step(self) -> Callable[[_Registers, ModelOperation], Iterable[_Registers]]:
+        is_overridden = getattr(self.step, "__func__", None) is not MultiRegister.step
+        return self.step if is_overridden else self._new_step()
+
+    @staticmethod
+    def _new_step() -> Callable[[_Registers, ModelOperation], list[_Registers]]:
         # A search tries each operation in many states, so its accesses are decoded only once. The search keeps the
         # operations alive, so their ids are not reused.
         decoded: dict[int, list[tuple[bool, Hashable, Hashable]]] = {}

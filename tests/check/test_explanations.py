@@ -46,6 +46,31 @@ def test_a_stale_read_names_both_values_if_versions_or_a_cas_order_the_writes():
     )
 
 
+def test_a_read_of_a_value_that_was_written_last_is_not_called_stale():
+    read = (7, 8, "get", {"result": "b"})
+    cas = (5, 6, "cas", {"expected": "a", "value": "b"})
+    assert explain((1, 2, "put", {"value": "a"}), (3, 4, "put", {"value": "x"}), cas, read).startswith(
+        'Cas "a" to "b" succeeded, but before it began put "x" succeeded.'
+    )
+    assert explain((1, 2, "cas", {"expected": "b", "value": "c"}), (3, 4, "put", {"value": "b"}), read) == (
+        'Put "b" succeeded, but before it began cas "b" to "c" succeeded, which is possible only after that write.'
+    )
+    assert explain(
+        (1, 2, "put", {"value": "c", "version": 2}),
+        (3, 4, "put", {"value": "b", "version": 1}),
+        (7, 8, "get", {"result": "b", "version": 1}),
+    ).startswith('Put "b" succeeded, creating version 1, although it began after put "c" had created version 2')
+
+
+def test_the_stale_read_is_blamed_although_a_correct_read_follows_it():
+    assert explain(
+        (1, 2, "put", {"value": "old"}),
+        (3, 4, "put", {"value": "new"}),
+        (5, 6, "get", {"result": "old"}),
+        (7, 8, "get", {"result": "new"}),
+    ).startswith('Client read "old", which "new" had already overwritten')
+
+
 def test_writes_that_do_not_overlap_need_no_read():
     assert explain(
         (1, 2, "put", {"value": "old"}), (3, 4, "put", {"value": "new"}), (5, 6, "get", {"result": "old"})

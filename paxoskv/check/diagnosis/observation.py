@@ -1,5 +1,6 @@
 """Tells whether any call of a history observed the state. If none did, even a store that loses every write passes."""
 
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -7,6 +8,7 @@ from paxoskv.check.history import CAS, FAILED, GET, OK, SWAP, UNKNOWN, Columns, 
 from paxoskv.check.model.model import MODEL_FAILURES, Model, ModelHistory, ModelOperation
 from paxoskv.check.models import MultiRegister, Queue, Set
 from paxoskv.check.running.stopping import Stopped, interruptible
+from paxoskv.check.sentences import count_of, quote
 
 
 def is_blind(history: History | ModelHistory, should_stop: Callable[[], bool] = lambda: False) -> bool:
@@ -18,6 +20,24 @@ def is_blind(history: History | ModelHistory, should_stop: Callable[[], bool] = 
     except (*MODEL_FAILURES, Stopped):
         # A model need not expect the failed calls that it is asked about here, and a warning must not cost the verdict.
         return False
+
+
+def describe_unanswered_ending(history: History | ModelHistory) -> str:
+    """A warning if the call that should reveal the lost elements of a queue or a set has no result. Otherwise empty."""
+    if not isinstance(history, ModelHistory) or not isinstance(history.model, Set | Queue):
+        return ""
+    for key in history.keys:
+        operations = history.operations(key)
+        where = f" of key {quote(key)}" if key else ""
+        if any(each.kind == "drain" and each.outcome == "unknown" for each in operations):
+            return f"a drain{where} was not answered, so it may have taken any element, and losses may go unnoticed"
+        reads = [each for each in operations if each.kind == "read"]
+        read_at = max((each.start for each in reads if each.answered), default=-math.inf)
+        tried_at = max((each.start for each in reads), default=-math.inf)
+        adds = [each.finish for each in operations if each.kind == "add" and each.answered]
+        if unread := sum(finish is not None and read_at <= finish < tried_at for finish in adds):
+            return f"the last read{where} has no result, so the loss of {count_of(unread, 'element')} may go unnoticed"
+    return ""
 
 
 def _is_model_blind(history: ModelHistory, should_stop: Callable[[], bool]) -> bool:

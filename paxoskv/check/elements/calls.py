@@ -46,9 +46,13 @@ def to_calls(operations: Sequence[ModelOperation]) -> list[Call]:
 class NotDistinct(Exception):
     """The elements do not identify their calls, so the history needs the general search. The message says why."""
 
+    def __init__(self, why: str, *calls: Call) -> None:
+        super().__init__(why)
+        self.operations = [call.operation for call in calls if call.operation is not None]
+
 
 class Violation(Exception):
-    """The history is not linearizable. Its explanation reads "`claim`: `calls[0]` `reason`"."""
+    """The history is not linearizable. Its explanation is `claim`, the first of `calls` as a subject, and `reason`."""
 
     def __init__(
         self,
@@ -69,7 +73,7 @@ class Violation(Exception):
         """The call with the impossible result, and then the others by their importance for the proof."""
         self.claim = claim or f"Element {abbreviate(elements[0])} was {kind}"
         self.reason = f"{reason}."
-        self.mentioned = [*elements[: _ELEMENTS_NAMED_MAX if claim else 1], *others]
+        self.mentioned = [*(() if claim else elements[:1]), *others[:_ELEMENTS_NAMED_MAX]]
         """The elements to point out in a long result."""
         if not claim and len(elements) > 1:
             self.reason += f" Also {kind}: {name_elements(elements[1:])}."

@@ -105,7 +105,7 @@ class QueueCheck:
 
     def _add_enqueue(self, element: Hashable, call: Call) -> None:
         if self._enqueues.setdefault(element, call) is not call:
-            raise NotDistinct(f"{abbreviate(element)} is enqueued more than once")
+            raise NotDistinct(f"{abbreviate(element)} is enqueued more than once", self._enqueues[element], call)
 
     def find_order(self) -> list[Call]:
         """A valid order, in which a drain appears once for each of its dequeues. Raises Violation."""
@@ -249,24 +249,24 @@ class QueueCheck:
         """Report that more unreturned elements are ahead of `blocked` than unanswered dequeues can have taken."""
         passed, taken = self._count_unreturned(blocked)
         elements = [item.element for item in self._unreturned[:passed]]
-        calls = [blocked.dequeue, self._unreturned[taken].enqueue, blocked.enqueue]
-        calls += [call for item in self._unreturned[:taken] for call in (item.enqueue, item.dequeue)]
         # Unless the queue was found empty, the elements may still be in it.
         if blocked.element is None:
-            kind, others, event = "lost", [], "found the queue empty"
+            kind, others, event = "lost", [], _describe_empty(blocked)
         else:
-            kind, others = "overtaken", [blocked.element]
-            event = f"returned {abbreviate(blocked.element)}, which was enqueued"
+            kind, others, event = "overtaken", [blocked.element], f"returned {abbreviate(blocked.element)}"
+        earlier = "before then" if blocked.element is None else "before it"
         if not taken:
-            first = abbreviate(elements[0])
-            doubt = "" if blocked.element is None else ", so it may be lost"
-            reason = f"{event} after {first} was in the queue, and no call ever returned {first}{doubt}"
-            raise Violation(kind, elements, calls, reason, others=others)
+            reason = f"{event}, but {abbreviate(elements[0])} was in the queue {earlier} and never came out"
+            calls = [blocked.dequeue, self._unreturned[0].enqueue, blocked.enqueue]
+            raise Violation(kind, elements, calls, reason + ", so it may be lost" * bool(others), others=others)
+        calls = [blocked.dequeue, blocked.enqueue, *(item.enqueue for item in self._unreturned[:passed])]
+        calls += [item.dequeue for item in self._unreturned[:taken]]
         at_least = passed - taken
         claim = f"At least {count_of(at_least, 'element')} {'was' if at_least == 1 else 'were'} {kind}"
         reason = (
-            f"{event} after {passed:,} elements were in the queue that no call ever returned, and only "
-            f"{count_of(taken, 'unanswered dequeue')} can have taken any of them. They are {name_elements(elements)}"
+            f"{event}, but {passed:,} elements that were in the queue {earlier} never came out. Unanswered dequeues "
+            f"can have taken at most {taken:,} of them, and the history does not show which. "
+            f"The {passed:,} elements are {name_elements(elements)}"
         )
         raise Violation(kind, elements, calls, reason, claim=claim, at_least=at_least, others=others)
 
@@ -288,10 +288,15 @@ class QueueCheck:
         elements = [item.element for item in cover]
         calls = [empty.dequeue, *(call for item in cover for call in (item.enqueue, item.dequeue)), empty.enqueue]
         if len(cover) == 1:
-            reason = f"found the queue empty after {abbreviate(elements[0])} was in it, and before its dequeue began"
+            element = abbreviate(elements[0])
+            reason = f"{_describe_empty(empty)}, but {element} was in it, and the dequeue of {element} had not begun"
             raise Violation("missed", elements, calls, reason)
-        reason = f"found the queue empty, but at every moment it held at least one of {name_elements(elements)}"
+        reason = f"{_describe_empty(empty)}, but at every moment it held at least one of {name_elements(elements)}"
         raise Violation("missed", elements, calls, reason, claim="An element was missed", at_least=1)
+
+
+def _describe_empty(item: _Item) -> str:
+    return "ended with the queue empty" if item.follows else "found the queue empty"
 
 
 def _explain_overtaking(first: _Item, second: _Item) -> NoReturn:

@@ -31,12 +31,16 @@ from paxoskv.check.model.tagging import tag_elements, tag_model_value
 from paxoskv.check.models import element_of, reports_change
 from paxoskv.check.running.meter import Meter
 from paxoskv.check.running.stopping import Stopped
+from paxoskv.check.sentences import count_of
 
 T = TypeVar("T")
 
 _INITIAL: Final = Call(-1, -1, None)
 _NEARBY_READS: Final = 16
 """How many reads on each side of a dead end are first suspected of causing it."""
+_REDUCTION_PASSES: Final = 20
+"""The reduction of a violation may take about this many passes over the history. A long proof would need more."""
+_REDUCTION_WORK_MIN: Final = 20_000
 _by_start: Final = operator.attrgetter("start")
 _by_finish: Final = operator.attrgetter("finish")
 
@@ -96,7 +100,7 @@ class SetCheck:
         search = ReadOrder(self._reads, self._lives, self._meter)
         path = search.find()
         if path is None:
-            self._explain_reads(*self._reduce(search.placed_max))
+            self._explain_reads(*self._reduce(search.placed_max), search.placed_max)
         return place_calls(path, self._lives) if is_wanted else []
 
     def _sightings(self, time: Callable[[Call], int], *, latest: bool) -> dict[Hashable, Call]:
@@ -171,7 +175,11 @@ class SetCheck:
         calls = [absence, first_seen[element], last_seen[element], life.add, *(each.call for each in life.removes)]
         was_added = life.add.finish < absence.start
         since = "an earlier call found it" if not was_added else "it was in the set" if life.add is _INITIAL else ""
-        until = "a later call found it" if absence.finish < last_seen[element].start else "no call can have removed it"
+        until = (
+            "a later call found it"
+            if absence.finish < last_seen[element].start
+            else "no call can have removed it by then"
+        )
         reason = f"did not find it, although {since or 'its add had succeeded'} and {until}"
         raise Violation("lost" if lost else "missed", elements, calls, reason)
 
@@ -202,17 +210,20 @@ class SetCheck:
     def _reduce(self, dead_end: int) -> tuple[list[Read], list[Hashable]]:
         """Few reads and elements that have no valid order. `dead_end` is how many reads the search could place."""
         smallest = self._reads, list(self._lives)
+        size = len(self._reads) + len(self._lives) + self._meter.states
+        meter = Meter(_REDUCTION_WORK_MIN + _REDUCTION_PASSES * size, lambda _: self._meter.poll())
 
         def fails(reads: list[Read], elements: list[Hashable]) -> bool:
             nonlocal smallest
+            meter.charge(len(reads) + len(elements))
             kept = frozenset(elements)
             projected = [Read(read.call, read.elements & kept) for read in reads]
-            if ReadOrder(projected, {each: self._lives[each] for each in elements}, self._meter).find() is not None:
+            if ReadOrder(projected, {each: self._lives[each] for each in elements}, meter).find() is not None:
                 return False
             smallest = reads, elements
             return True
 
-        # The violation is certain by now, so running out of budget or time only makes its proof longer.
+        # `smallest` has no valid order at any time, so an early end only leaves needless reads and elements in it.
         with contextlib.suppress(OutOfBudget, Stopped):
             reach = _NEARBY_READS
             while not fails(self._reads[max(0, dead_end - reach) : dead_end + reach], smallest[1]):
@@ -222,19 +233,23 @@ class SetCheck:
             _drop_chunks(smallest[1], lambda elements: fails(smallest[0], elements))
         return smallest
 
-    def _explain_reads(self, reads: list[Read], elements: list[Hashable]) -> NoReturn:
+    def _explain_reads(self, reads: list[Read], elements: list[Hashable], dead_end: int) -> NoReturn:
         elements = in_order(elements)
         lives = [self._lives[element] for element in elements]
-        calls = [read.call for read in reversed(reads)]
+        stuck_at = self._reads[min(dead_end, len(self._reads) - 1)].call.start
+        calls = sorted((read.call for read in reads), key=lambda call: abs(call.start - stuck_at))
         calls += [call for life in lives for call in (life.add, *(remove.call for remove in life.removes))]
         if len(reads) == 1 and len(elements) == 2 and not any(life.removes for life in lives):
             lacked, had = sorted(elements, key=reads[0].elements.__contains__)
             reason = f"has {abbreviate(had)} but not {abbreviate(lacked)}, which was added before {abbreviate(had)}"
             raise Violation("overtaken", [lacked], calls, reason, others=[had])
-        others = "" if len(reads) == 1 else " and the other read" if len(reads) == 2 else " and the other reads"
-        reason = f"cannot be right, because no order of the updates of {name_elements(elements)} explains it{others}"
-        claim = "A read is inconsistent" if len(reads) == 1 else f"{len(reads):,} reads are inconsistent"
-        raise Violation("inconsistent", elements, calls, reason, claim=claim)
+        updates = f"the updates of {name_elements(elements)}"
+        if len(reads) == 1:
+            claim, reason = "A read is inconsistent", f"fits no order of {updates}"
+        else:
+            claim = f"{len(reads):,} reads are inconsistent"
+            reason = f"and {count_of(len(reads) - 1, 'other read')} cannot all be right, in any order of {updates}"
+        raise Violation("inconsistent", elements, calls, reason, claim=claim, others=elements)
 
 
 def _by_time(calls: dict[Hashable, Call]) -> list[Hashable]:

@@ -18,7 +18,7 @@ from paxoskv.check.model.tagging import tag_model_value
 from paxoskv.check.models import Queue, Set
 from paxoskv.check.running.meter import Meter
 from paxoskv.check.running.stopping import Stopped
-from paxoskv.check.sentences import printable
+from paxoskv.check.sentences import printable, quote
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
 _ORDER_STATES_MAX: Final = 10_000
@@ -45,6 +45,8 @@ class ElementTask(ModelTask):
             try:
                 order = self._find_order(meter)
             except NotDistinct as reason:
+                if self._has_drain():
+                    raise self._refuse_drain(reason) from None
                 why = printable(str(reason))
             except OutOfBudget:
                 sentence = f"The budget of {budget:,} states was exhausted on the order of concurrent reads."
@@ -54,7 +56,7 @@ class ElementTask(ModelTask):
                 return replace(
                     found,
                     verdict=Verdict.ILLEGAL,
-                    sentence=printable(f"{violation.claim}: {anomaly.calls[0]} {violation.reason}"),
+                    sentence=printable(f"{violation.claim}: {anomaly.calls[0].subject} {violation.reason}"),
                     states=meter.states,
                     counterexample=self._with_longest_order(anomaly, budget, tick),
                 )
@@ -73,9 +75,17 @@ class ElementTask(ModelTask):
         """The general search takes every call as one step, which a drain is not."""
         return any(each.kind == "drain" and each.outcome != "failed" for each in self.operations)
 
+    def _refuse_drain(self, reason: NotDistinct) -> ModelError:
+        calls = " and ".join(Step.describe(self.model, each, self.time_unit).subject for each in reason.operations)
+        where = f" on key {quote(self.key)}" * bool(self.key) + f", as in {calls}" * bool(calls)
+        return ModelError(
+            printable(
+                f"a queue with a drain can be checked only if its elements are distinct, but {reason}{where}; "
+                "retry with a new element, or record each dequeue of the drain"
+            )
+        )
+
     def _search(self, why: str, budget: int, tick: Tick) -> KeyVerdict:
-        if self._has_drain():
-            raise ModelError(f"a queue with a drain can be checked only if its elements are distinct, but {why}")
         found = ModelTask.decide(self, budget, tick)
         found.why = why
         if found.verdict is Verdict.UNKNOWN:
@@ -83,7 +93,7 @@ class ElementTask(ModelTask):
         return found
 
     def _with_longest_order(self, anomaly: ElementAnomaly, budget: int, tick: Tick) -> Counterexample:
-        if len(self) <= _ORDER_STATES_MAX and not self._has_drain():
+        if not self._has_drain():
             with contextlib.suppress(Stopped):
                 searched = ModelTask.decide(self, min(budget, _ORDER_STATES_MAX), tick)
                 assert searched.verdict is not Verdict.OK, "the search found an order despite an anomaly"
@@ -98,6 +108,7 @@ class ElementTask(ModelTask):
             elements=tuple(printable(abbreviate(element)) for element in violation.elements),
             at_least=violation.at_least,
             calls=tuple(self._describe_call(operation, violation.mentioned) for operation in operations),
+            omitted_calls=len(violation.calls) - len(operations),
         )
 
     def _describe_call(self, operation: ModelOperation, mentioned: list[Hashable]) -> Step:
@@ -106,11 +117,11 @@ class ElementTask(ModelTask):
         if not is_collection or len(operation.result or ()) <= _RESULT_SHOWN_MAX:
             return Step.describe(self.model, operation, self.time_unit)
         wanted = set(mentioned)
-        had = [element for element in map(tag_model_value, operation.result) if element in wanted]
+        had = list(dict.fromkeys(element for element in map(tag_model_value, operation.result) if element in wanted))
         if isinstance(operation.result, set | frozenset):
             had.sort(key=mentioned.index)
         lacked = [element for element in mentioned if element not in had]
         parts = [f"{word} {name_elements(each)}" for word, each in (("with", had), ("without", lacked)) if each]
-        text = f"{operation.kind}() -> {len(operation.result):,} elements, {', '.join(parts)}"
+        text = ", ".join([f"{operation.kind}() -> {len(operation.result):,} elements", *parts])
         step = Step.describe(self.model, replace(operation, result=(), written=None), self.time_unit)
         return replace(step, operation=operation, call=printable(text))

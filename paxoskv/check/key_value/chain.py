@@ -320,7 +320,10 @@ class Chain:
         late = rows[at]
         early = max(rows[:at], key=starts.__getitem__)
         low, high = versions[early], versions[late]
-        wrote = self.writers.get(low or 0) == early
+        writer = self.writers.get(low or 0)
+        if writer is not None and starts[writer] > self.columns.finishes[late]:
+            early = writer  # A read of a fresh value is not stale.
+        wrote = writer == early
         noun = self.noun
         if low == high:
             raise Violated(

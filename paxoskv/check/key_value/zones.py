@@ -324,13 +324,18 @@ class Zones:
             return text_of(result)
         return result if isinstance(result, bytes) else None
 
+    def _blame(self, late: int, newer: int) -> int:
+        """`late`, or the writer of its value if that too began after `newer`. A read of a fresh value is not stale."""
+        writer = self._writers[self._clusters[self._value_of(late)]]
+        return writer if writer != _NONE and self._columns.starts[writer] > self._columns.finishes[newer] else late
+
     def _explain_chain(self, root: int, cluster: int) -> None:
         """Report linked clusters whose order contradicts real time."""
         starts, finishes, fmt = self._columns.starts, self._columns.finishes, self._fmt
         earlier = self._chain_of(root)
         earlier = earlier[: earlier.index(cluster)]
         first = min(self._members([cluster]), key=finishes.__getitem__)
-        late = max(self._members(earlier), key=starts.__getitem__)
+        late = self._blame(max(self._members(earlier), key=starts.__getitem__), first)
         source = self._before[cluster]
         replacer = self._writers[cluster]
         witness = [late, first, replacer]
@@ -340,7 +345,10 @@ class Zones:
             text += f", a newer value written by {fmt.identify(replacer)}"
         if late != self._writers[source] and source != _INITIAL:
             witness.append(self._writers[source])
-        text += "." if stale else ", so the older value had already been replaced."
+        if late in self._readers:
+            text += "." if stale else ", so the older value had already been replaced."
+        else:
+            text += ", which is possible only after that write."
         raise Violated(text, *dict.fromkeys(witness))
 
     def _explain_cycle(self) -> None:
@@ -365,13 +373,20 @@ class Zones:
         """Report two blocks that must each precede the other."""
         starts, finishes, fmt = self._columns.starts, self._columns.finishes, self._fmt
         members = [self._members(self._chain_of(root)) for root in (one, other)]
-        last_starts = [max(map(starts.__getitem__, each)) for each in members]
-        if other == _INITIAL or (one != _INITIAL and last_starts[1] > last_starts[0]):
+        firsts = [min(each, key=finishes.__getitem__, default=_NONE) for each in members]
+
+        def find_late(side: int) -> int:
+            return self._blame(max(members[side], key=starts.__getitem__), firsts[1 - side])
+
+        # Blame the initial block, or else the one with a stale read, or else the one with the last start.
+        if _INITIAL in (one, other):
+            side = (one, other).index(_INITIAL)
+        else:
+            side = max((0, 1), key=lambda side: (find_late(side) in self._readers, starts[find_late(side)]))
+        late, newer = find_late(side), firsts[1 - side]
+        if side:
             one, other = other, one
             members.reverse()
-        # `one` is now the block whose value was observed too late: the initial one, or the one with the last start.
-        late = max(members[0], key=starts.__getitem__)
-        newer = min(members[1], key=finishes.__getitem__)
         witness = [late, newer]
         stale = fmt.stale_read(late, newer)
         text = stale or f"{fmt.describe(late)}, but before it began {fmt.describe(newer)}"
@@ -380,7 +395,7 @@ class Zones:
                 held = "was absent" if self._form.initial is None else f"held {fmt.value(self._form.initial)}"
                 text += f", and the key {held} only before the first write."
             else:
-                text += "." if stale else ", and the returned value had been overwritten by then."
+                text += "." if stale else ", and the value that it found had been overwritten by then."
         else:
             older = min(members[0], key=finishes.__getitem__)
             then = max(members[1], key=starts.__getitem__)

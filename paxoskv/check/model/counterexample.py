@@ -51,10 +51,16 @@ class Step:
         # If entries share lines, an operation's number is the position of its invocation.
         return text if self.operation.number == lines[0] else f"{text}, entry {self.operation.number}"
 
+    @property
+    def subject(self) -> str:
+        """The operation without its values, as the subject of a sentence."""
+        return self._identify(f"the {name(self.operation.kind)}")
+
     def __str__(self) -> str:
-        return (
-            f"{self.call} by client {name(self.operation.client)} ({', '.join(filter(None, (self.lines, self.time)))})"
-        )
+        return self._identify(self.call)
+
+    def _identify(self, call: str) -> str:
+        return f"{call} by client {name(self.operation.client)} ({', '.join(filter(None, (self.lines, self.time)))})"
 
     def to_json(self) -> dict[str, Any]:
         """The step as JSON data. Arguments and results can be any object, so they appear only in the description."""
@@ -73,14 +79,16 @@ class ElementAnomaly:
         kind: "lost", "missed", "repeated", "invented", "overtaken", "resurrected" or "inconsistent".
         elements: The elements concerned, as the history writes them. A long one is abbreviated.
         at_least: To how many of `elements` it certainly happened. If that is not all, the history does not show which.
-        calls: Up to 1,000 calls, in the form of `Counterexample.steps`. The first has the impossible result. If there
-            are several certain elements, the calls are about the first of them.
+        calls: Up to 1,000 calls, in the form of `Counterexample.steps`. The others rule out the result of the
+            first. If all of several elements are certain, the calls are about the first element.
+        omitted_calls: How many calls of the proof are not in `calls`.
     """
 
     kind: str
     elements: tuple[str, ...]
     at_least: int
     calls: tuple[Step, ...]
+    omitted_calls: int
 
     def to_json(self) -> dict[str, Any]:
         """Convert the anomaly to data that `json.dumps` accepts.
@@ -88,8 +96,13 @@ class ElementAnomaly:
         Returns:
             A dictionary with a key for each attribute.
         """
-        calls = [step.to_json() for step in self.calls]
-        return {"kind": self.kind, "elements": list(self.elements), "at_least": self.at_least, "calls": calls}
+        return {
+            "kind": self.kind,
+            "elements": list(self.elements),
+            "at_least": self.at_least,
+            "calls": [step.to_json() for step in self.calls],
+            "omitted_calls": self.omitted_calls,
+        }
 
 
 def by_start(steps: Iterable[Step]) -> list[Step]:
@@ -107,8 +120,8 @@ class Counterexample:
     description of it) and `state` (the description of the state after it, or None if it is blocked).
 
     A built-in queue or set with distinct elements has an `anomaly`, which says more. Its order then gets a search of
-    only 10,000 states. If that is too little, `order` and `steps` are empty, and `blocked` has the first call of the
-    anomaly.
+    at most 10,000 states, and none if there is a drain. Without a result, `order` and `steps` are empty, `state` is
+    "(not computed)", and `blocked` has the first call of the anomaly.
 
     Attributes:
         order: The numbers of all operations in the order.
@@ -133,7 +146,8 @@ class Counterexample:
         """
         if self.anomaly is not None:
             calls = self.anomaly.calls
-            more = [f"  and {len(calls) - _CALLS_PRINTED:,} more"] if len(calls) > _CALLS_PRINTED else []
+            hidden = len(calls) + self.anomaly.omitted_calls - _CALLS_PRINTED
+            more = [f"  and {hidden:,} more"] if hidden > 0 else []
             return ["calls that prove it:", *(f"  {step}" for step in by_start(calls[:_CALLS_PRINTED])), *more]
         shown = self.steps[-_STEPS_PRINTED:]
         omitted = len(self.order) - len(shown)

@@ -2,7 +2,7 @@
 
 A node is the set of operations placed so far and the resulting state. An operation can come next if it started no later
 than the first unplaced answered operation finished. The search succeeds when every answered operation is placed;
-unanswered ones are optional. Four reductions preserve both the verdict and the length of the longest valid order:
+unanswered ones are optional. Four reductions preserve the verdict, and the most answered operations in a valid order:
 
 - A read-only operation that fits is placed at once.
 - A node is skipped if an equal node was visited that had used only a subset of its unanswered operations.
@@ -216,8 +216,8 @@ class _Search:
 
     def pending_operations(self, node: _Node) -> list[ModelOperation]:
         """The answered operations that real time allows after `node`, by finish time."""
-        bits, members = self._windows.bits, sorted(self._windows.members[node.first])
-        return [self._answered[index] for index in members if not node.mask & bits[index]]
+        slots, members = self._windows.slots, sorted(self._windows.members[node.first])
+        return [self._answered[index] for index in members if not node.mask >> slots[index] & 1]
 
     def _visit(self, first: int, mask: int, state: Hashable, used: int) -> bool:
         """Record a node. Returns False if one that is at least as good was visited before."""
@@ -233,24 +233,25 @@ class _Search:
                 if not other & unused:
                     return False
             self._visited[key] = (*[other for other in before if used & ~other], used)
-        self._meter.charge(self._states.cost(state) + len(self._windows.members[first]) // _PENDING_PER_STATE)
+        pending = len(self._windows.members[first]) - mask.bit_count()
+        self._meter.charge(self._states.cost(state) + pending // _PENDING_PER_STATE)
         return True
 
     def _children(self, node: _Node) -> Iterator[_Node]:
         """Yield the nodes that can follow, other than those that `_visit` rejects."""
         windows, answered, states, read_only = self._windows, self._answered, self._states, self._hints.read_only
-        first, mask, used, bits = node.first, node.mask, node.used, windows.bits
-        pending = [index for index in windows.members[first] if not mask & bits[index]]
+        first, mask, used, slots = node.first, node.mask, node.used, windows.slots
+        pending = [index for index in windows.members[first] if not mask >> slots[index] & 1]
         for index in pending:
             if read_only[index] and states.allows(node.state, answered[index]):
-                position = windows.advance(first, mask | bits[index])
+                position = windows.place(first, mask, index)
                 if self._visit(*position, node.state, used):
                     yield _Node(*position, node.state, used, node, answered[index])
                 return
         for index in pending:
             if not read_only[index]:
                 for state in states.step(node.state, answered[index]):
-                    position = windows.advance(first, mask | bits[index])
+                    position = windows.place(first, mask, index)
                     if self._visit(*position, state, used):
                         yield _Node(*position, state, used, node, answered[index])
         limit = windows.finishes[first]

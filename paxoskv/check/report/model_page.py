@@ -95,7 +95,8 @@ def _anomaly(anomaly: ElementAnomaly) -> Iterator[str]:
     yield _steps(rows(anomaly.calls[:_PROOF_ROWS]))
     if more := anomaly.calls[_PROOF_ROWS:]:
         yield _folded(count_of(len(more), "more call"), rows(more))
-    yield '<p class="note">The result of the red call is impossible, given the others.</p>'
+    omitted = f" The proof has {count_of(anomaly.omitted_calls, 'further call')}." if anomaly.omitted_calls else ""
+    yield f'<p class="note">The result of the red call is impossible, given the others.{omitted}</p>'
     if len(anomaly.elements) > 1:
         listed = ", ".join(anomaly.elements[:_ROWS_MAX])
         if len(anomaly.elements) > _ROWS_MAX:

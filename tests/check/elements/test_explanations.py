@@ -4,6 +4,7 @@ import io
 import json
 import re
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from harness.browser import page_or_skip
@@ -12,6 +13,7 @@ from bench.checker_elements import WORKLOADS, generate, to_edn
 from check.formats.jepsen_lines import call, crashed
 from check.model.histories import history_of, passes, sequence
 from paxoskv.check import ModelError, ModelHistory, ModelOperation, Verdict, Way, check, write_html
+from paxoskv.check.elements import sets, task
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.linearization import write_order
 from paxoskv.check.models import Queue, Set, load_model
@@ -59,86 +61,85 @@ def read(*elements):
         (
             Queue(),
             [enqueue(1), dequeue(9)],
-            "Element 9 was invented: dequeue() -> 9 returned it, but no call enqueued it.",
+            "Element 9 was invented: the dequeue returned it, but no call enqueued it.",
             [2],
         ),
         (
             Queue(),
             [dequeue(1), enqueue(1)],
-            "Element 1 was invented: dequeue() -> 1 returned it before its enqueue began.",
+            "Element 1 was invented: the dequeue returned it before its enqueue began.",
             [1, 2],
         ),
         (
             Queue(),
             [enqueue(1), enqueue(2), dequeue(1), dequeue(1)],
-            "Element 1 was repeated: dequeue() -> 1 returned it, and so did another call.",
+            "Element 1 was repeated: the dequeue returned it, and so did another call.",
             [1, 3, 4],
         ),
         (
             Queue(),
             [enqueue(1), enqueue(2), dequeue(2), dequeue(1)],
-            "Element 1 was overtaken: dequeue() -> 2 returned 2 before the dequeue of 1 began, although 1 was in the "
+            "Element 1 was overtaken: the dequeue returned 2 before the dequeue of 1 began, although 1 was in the "
             "queue before 2.",
             [1, 2, 3, 4],
         ),
         (
             Queue(),
             [enqueue(1), enqueue(2), ("drain", None, [2, 1])],
-            "Element 1 was overtaken: drain() -> [2, 1] returned 2 before 1, although 1 was in the queue before 2.",
+            "Element 1 was overtaken: the drain returned 2 before 1, although 1 was in the queue before 2.",
             [1, 2, 3],
         ),
         (
             Queue(),
             [enqueue(1), enqueue(2), dequeue(2)],
-            "Element 1 was overtaken: dequeue() -> 2 returned 2, which was enqueued after 1 was in the queue, and no "
-            "call ever returned 1, so it may be lost.",
+            "Element 1 was overtaken: the dequeue returned 2, but 1 was in the queue before it and never came out, so "
+            "it may be lost.",
             [1, 2, 3],
         ),
         (
             Queue(),
             [enqueue(1), enqueue(2), dequeue(2), enqueue(3), enqueue(4), ("drain", None, [4])],
-            "Element 1 was lost: drain() -> [4] found the queue empty after 1 was in the queue, and no call ever "
-            "returned 1. Also lost: 3.",
+            "Element 1 was lost: the drain ended with the queue empty, but 1 was in the queue before then and never "
+            "came out. Also lost: 3.",
             [1, 6],
         ),
         (
             Queue(initial=[1]),
             [dequeue(None), dequeue(1)],
-            "Element 1 was missed: dequeue() -> None found the queue empty after 1 was in it, and before its dequeue "
-            "began.",
+            "Element 1 was missed: the dequeue found the queue empty, but 1 was in it, and the dequeue of 1 had not "
+            "begun.",
             [1, 2],
         ),
         (
             Set(),
             [add(1), read(1, 8, 9)],
-            "Element 8 was invented: read() -> [1, 8, 9] found it, but no call added it. Also invented: 9.",
+            "Element 8 was invented: the read found it, but no call added it. Also invented: 9.",
             [2],
         ),
-        (Set(), [add(1), read(1, 1)], "Element 1 was repeated: read() -> [1, 1] has it twice.", [2]),
+        (Set(), [add(1), read(1, 1)], "Element 1 was repeated: the read has it twice.", [2]),
         (
             Set(),
             [add(1), remove(1, True), remove(1, True)],
-            "Element 1 was repeated: remove(1) -> True removed it, and so did another call.",
+            "Element 1 was repeated: the remove removed it, and so did another call.",
             [1, 2, 3],
         ),
         (
             Set(),
             [*map(add, range(20)), read(*range(20)), read(*range(2, 20))],
-            "Element 0 was lost: read() -> 18 elements, without 0 did not find it, although its add had succeeded and "
-            "no call can have removed it. Also lost: 1.",
+            "Element 0 was lost: the read did not find it, although its add had succeeded and no call can have removed "
+            "it by then. Also lost: 1.",
             [1, 21, 22],
         ),
         (
             Set(),
             [add(1), read(), read(1)],
-            "Element 1 was missed: read() -> [] did not find it, although its add had succeeded and a later call found "
-            "it.",
+            "Element 1 was missed: the read did not find it, although its add had succeeded and a later call found it.",
             [1, 2, 3],
         ),
         (
             Set(),
             [add(1), remove(1), read(1)],
-            "Element 1 was resurrected: read() -> [1] found it after it had been removed.",
+            "Element 1 was resurrected: the read found it after it had been removed.",
             [1, 2, 3],
         ),
     ],
@@ -152,8 +153,9 @@ def test_a_loss_among_unanswered_dequeues_is_not_blamed_on_one_element():
         Queue(), (0, 1, *enqueue(1)), (2, 3, *enqueue(2)), (4, None, *dequeue(None)), (5, 6, *dequeue(None))
     )
     assert explain(checked) == (
-        "At least 1 element was lost: dequeue() -> None found the queue empty after 2 elements were in the queue that "
-        "no call ever returned, and only 1 unanswered dequeue can have taken any of them. They are 1 and 2.",
+        "At least 1 element was lost: the dequeue found the queue empty, but 2 elements that were in the queue before "
+        "then never came out. Unanswered dequeues can have taken at most 1 of them, and the history does not show "
+        "which. The 2 elements are 1 and 2.",
         [0, 1, 2, 3],
     )
     anomaly = check(checked).violations[0].counterexample.anomaly
@@ -163,8 +165,8 @@ def test_a_loss_among_unanswered_dequeues_is_not_blamed_on_one_element():
 def test_an_empty_dequeue_can_be_wrong_although_no_element_was_there_throughout():
     calls = (0, 1, *enqueue(1)), (3, 4, *enqueue(2)), (5, 6, *dequeue(1)), (8, 9, *dequeue(2)), (2, 7, *dequeue(None))
     assert explain(history(Queue(), *calls)) == (
-        "An element was missed: dequeue() -> None found the queue empty, but at every moment it held at least one of 1 "
-        "and 2.",
+        "An element was missed: the dequeue found the queue empty, but at every moment it held at least one of 1 and "
+        "2.",
         [0, 1, 2, 3, 4],
     )
 
@@ -172,14 +174,13 @@ def test_an_empty_dequeue_can_be_wrong_although_no_element_was_there_throughout(
 def test_reads_that_are_wrong_only_about_two_elements_together_are_reduced_to_those():
     old = [(at, at + 0.5, *add(at)) for at in range(50)]
     assert explain(history(Set(), *old, (61, 62, *add(70)), (63, 64, *add(71)), (60, 65, *read(*range(50), 71)))) == (
-        "Element 70 was overtaken: read() -> 51 elements, with 71, without 70 has 71 but not 70, which was added "
-        "before 71.",
+        "Element 70 was overtaken: the read has 71 but not 70, which was added before 71.",
         [50, 51, 52],
     )
     reads = [(61, 65, *read(*range(50), *seen)) for seen in ((), (70,), (71,), (70, 71))]
     assert explain(history(Set(), *old, (60, None, *add(70)), (60, None, *add(71)), *reads)) == (
-        "2 reads are inconsistent: read() -> 51 elements, with 71, without 70 cannot be right, because no order of the "
-        "updates of 70 and 71 explains it and the other read.",
+        "2 reads are inconsistent: the read and 1 other read cannot all be right, in any order of the updates of 70 "
+        "and 71.",
         [50, 51, 53, 54],
     )
 
@@ -190,6 +191,48 @@ def test_ten_clients_with_timeouts_need_almost_no_search(workload, fault):
     [found] = check(ModelHistory(load_model(model), generate(workload, 1500, fault)), budget=100).keys
     assert found.way.value == model
     assert (found.counterexample.anomaly.kind if found.counterexample else found.verdict.value) == (fault or "ok")
+
+
+def test_a_long_proof_is_not_reduced_at_length_and_says_what_it_omits(monkeypatch):
+    """A slow read finds the set empty, although each element was added before the previous one was removed."""
+    monkeypatch.setattr(task, "STEPS_MAX", 50)
+    monkeypatch.setattr(sets, "_REDUCTION_WORK_MIN", 0)
+    monkeypatch.setattr(sets, "ReadOrder", counted := Mock(wraps=sets.ReadOrder))
+    updates = [
+        (4 * at + delay, 4 * at + delay + 1, *update(at))
+        for at in range(200)
+        for delay, update in ((0, add), (6, remove))
+    ]
+    [found] = check(history(Set(), *updates, (2, 800, *read())), budget=0).violations
+    anomaly = found.counterexample.anomaly
+    assert (anomaly.kind, len(anomaly.elements), len(anomaly.calls), anomaly.omitted_calls) == (
+        "inconsistent",
+        200,
+        50,
+        351,
+    )
+    assert found.counterexample.lines()[-1] == "  and 393 more"
+    assert counted.call_count < 50
+
+
+def test_the_reduction_of_a_proof_does_not_depend_on_what_is_left_of_the_budget():
+    crowd = [(0, 10, *call) for at in range(5) for call in (add(at), remove(at), read(at))]
+    wrong = [(20, 30, *call) for at in (-1, -2) for call in (add(at), read(at))]
+    checked = history(Set(), *crowd, *wrong, *[(40 + at, 40.5 + at, *read(-1, -2)) for at in range(40)])
+    [found] = check(checked, budget=check(checked).keys[0].states).violations
+    assert sorted(step.operation.number for step in found.counterexample.anomaly.calls) == [15, 16, 17, 18]
+
+
+def test_a_pass_gets_a_warning_if_the_call_that_would_reveal_a_loss_has_no_result():
+    [warning] = check(
+        history(Queue(), (0, 1, *dequeue(None)), (2, 3, *enqueue(1)), (4, None, "drain", None, None))
+    ).warnings
+    assert warning.startswith("a drain was not answered")
+    calls = (0, 1, *read()), (2, 3, *add(1)), (4, None, *read())
+    assert check(history(Set(), *calls)).warnings == [
+        "the last read has no result, so the loss of 1 element may go unnoticed"
+    ]
+    assert check(history(Set(), *calls, (4, 5, *read(1)))).warnings == []
 
 
 def test_a_growing_set_needs_no_backtracking_however_many_calls_overlap():
@@ -253,7 +296,7 @@ def test_drains_are_read_from_jepsen_histories():
 
 
 def test_a_drain_that_cannot_be_checked_is_an_error_and_no_verdict():
-    with pytest.raises(ModelError, match="only if its elements are distinct, but :a is enqueued more than once"):
+    with pytest.raises(ModelError, match=r"but :a is enqueued more than once, as in .*\(lines 1 to 2\) and .*3 to 4"):
         check(history_of(Queue(), call("enqueue", ":a") * 2 + call("drain", result="[:a :a]")))
     for model, result, message in [
         (Queue(), ":exhausted", "drain must return a collection of elements, not :exhausted"),

@@ -159,7 +159,7 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
 @pytest.mark.parametrize(
     ("name", "method", "old", "new"),
     [
-        ("equal times are ordered", "windows:Windows._enter", "start <= self", "start < self"),
+        ("equal times are ordered", "windows:Windows._count_started", "bisect_right", "bisect_left"),
         ("an unanswered call runs before it starts", "search:_Search._children", "operation.start > limit", "False"),
         ("an unanswered call runs twice", "search:_Search._children", "not used >> index & 1 and", ""),
         ("only one of equal unanswered calls runs", "search:_Search._children", " or used >> previous & 1", ""),
@@ -169,7 +169,12 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
             "list(dict.fromkeys(values))",
             "list(values)[:1]",
         ),
-        ("concurrent calls share a bit", "windows:Windows._enter", "1 << len(members)", "1 << len(members) % 3"),
+        (
+            "concurrent calls share a bit",
+            "windows:Windows._assign_slots",
+            "[finished] < start",
+            "[finished] <= start and finished < started",
+        ),
     ],
 )
 def test_brute_force_catches_a_broken_search(name: str, method: str, old: str, new: str) -> None:
