@@ -21,13 +21,14 @@ import random
 from collections import Counter
 from typing import Final, NamedTuple
 
+from paxoskv.client.arguments import key_text
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.operations import GET
 from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.testing.holders import Holders
+from paxoskv.testing.holders import Holders, HolderWrite
 from paxoskv.testing.sandbox import ApplicationLoop
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -55,8 +56,8 @@ _BRIEF_S: Final = 1.0
 _CALL_S: Final = 0.003
 _WORK_S: Final = 0.05
 _IDLE_S: Final = 10.0
-_WAITING_SHARE: Final = 0.4
-"""The share of the seeds that lie in wait. They test little if the application has no locks."""
+# The seeds that lie in wait, modulo 5. They test little if the application has no locks.
+_WAITING_SEEDS: Final = (0, 2)
 
 
 class _Request(NamedTuple):
@@ -78,8 +79,7 @@ class RandomFaults(Nemesis):
         self._dice = cluster.world.new_rng("faults")
         self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0))
         """The chance that the first request from a place sets off a fault, while all of the total time is left."""
-        # A generator of its own leaves the other seeds as they are without this feature.
-        lies_in_wait = application.separates_clients and cluster.world.new_rng("holders").random() < _WAITING_SHARE
+        lies_in_wait = application.separates_clients and cluster.world.scenario.seed % 5 in _WAITING_SEEDS
         self._holders = Holders() if lies_in_wait else None
         """Set for as long as the run lies in wait."""
         self._left_s = _TOTAL_S_MAX
@@ -115,28 +115,33 @@ class RandomFaults(Nemesis):
         self.has_hit_call |= self._active > 0
         place = request.kind, self._application.take_call_site()
         now = self._world.scheduler.now
-        is_eligible = self._holders is None or (is_native and self._holders.record(connection.route[0], data, now))
+        written = self._holders.record(connection.route[0], data, now) if self._holders and is_native else None
         if now < self._ends_at[True]:  # Retries during a fault do not count as repeats.
             return
         self._sender = connection.route[0]
-        self._repeats[place] += is_eligible
-        if is_eligible and self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
-            if self._holders is None:
+        if self._holders is not None and written is None:
+            return
+        self._repeats[place] += 1
+        if self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
+            if written is None:
                 self._draw()
             else:
-                self._cut_off_holder(connection)
+                self._cut_off_holder(connection, written)
 
-    def _cut_off_holder(self, connection: Transport) -> None:
+    def _cut_off_holder(self, connection: Transport, write: HolderWrite) -> None:
         """Isolate the client that is sending a write, and stop lying in wait."""
-        assert self._holders is not None
-        # The shorter the isolation, the likelier it is that the write is still pending when the isolation ends.
-        left_s = self._holders.held_until(self._sender) - self._world.scheduler.now
-        seconds = min(round(max(left_s, 0) + self._dice.choice(_SUCCESSOR_S), 1), max(_ISOLATIONS_S))
         self._holders = None
+        left_s = write.held_until - self._world.scheduler.now
+        seconds = min(round(left_s + self._dice.choice(_SUCCESSOR_S), 1), max(_ISOLATIONS_S))
         if isolation := self._start("isolate_client", 0.0, seconds):
+            held, written = key_text(write.held_key), key_text(write.key)
+            self._world.log("nemesis", f"delays a write of {written} by the holder of {held}, for {seconds} s")
             # The isolation begins in the next batch of the nemesis. By then the write could have arrived.
             held_back = contextlib.ExitStack()
             held_back.enter_context(self._counted_in(self._network.blocked, [connection.route]))
+            # The client gives its connection up before a TTL of 10 s ends, but cannot take back what it has sent.
+            connection.is_relayed = True
+            held_back.callback(setattr, connection, "is_relayed", False)
             isolation.add_done_callback(lambda _: held_back.close())
 
     def _unanswered(self) -> list[_Request]:

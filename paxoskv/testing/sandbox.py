@@ -26,7 +26,7 @@ from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.link import Link
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.world import World
-from paxoskv.testing.tasks import WatchedTask, WatchingLoop
+from paxoskv.testing.tasks import WatchedFuture, WatchedGathering, WatchedTask, WatchingLoop
 
 _BUSY_BATCHES_MAX: Final = 100_000
 _CLOCK_READS_MAX: Final = 1_000_000
@@ -113,7 +113,7 @@ class ApplicationLoop(WatchingLoop):
                     site.append((frame.f_code, frame.f_lineno))
                 frame = frame.f_back
         elif frame.f_code is asyncio.shield.__code__:
-            return self.create_shield()
+            return WatchedFuture(loop=self)  # type: ignore[arg-type]
         self._call_site = site or self._call_site
         return super().create_future()
 
@@ -266,8 +266,12 @@ def sandbox(seed: int) -> Iterator[None]:
             real = getattr(module, name)
             undo.callback(setattr, module, name, real)
             setattr(module, name, _either(real, simulated))
-        undo.callback(setattr, asyncio, "Task", asyncio.Task)
-        asyncio.Task = WatchedTask  # type: ignore[misc]
+        for module, name, watched in (
+            (asyncio, "Task", WatchedTask),
+            (asyncio.tasks, "_GatheringFuture", WatchedGathering),
+        ):
+            undo.callback(setattr, module, name, getattr(module, name))
+            setattr(module, name, watched)
         undo.callback(random.setstate, random.getstate())
         random.seed(seed)
         undo.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())

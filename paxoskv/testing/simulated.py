@@ -39,8 +39,7 @@ def simulate(
 
     The first failure ends the search. Its exception is raised with a note that lists the faults and says how to replay
     the seed. An exception that a background task raises and nobody retrieves is a failure too, even if the test cancels
-    the dead task. Only a task that is built with the class of `from asyncio import Task` loses its exception that way.
-    During a run, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset.
+    the dead task. During a run, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset.
 
     After a pass with random faults, a line on standard error says how many runs had one during a call. If none did,
     there is also a `RuntimeWarning`, unless `PAXOSKV_TEST_SEED` is set.

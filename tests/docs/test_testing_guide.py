@@ -49,11 +49,12 @@ def test_isolating_clients_finds_a_lock_without_fencing():
         load(example(GUIDE, "def sign_up").replace(".check_lock(lock)", ""))["test_no_guest_is_lost"]()
 
 
-def sign_up_test(work_s, *, is_fenced, options="", timeout=30):
+def sign_up_test(work_s, *, is_fenced, options="", timeout=30, ttl=3):
     """The guide's test with another amount of work under the lock."""
     changes = {
         "await asyncio.sleep(1)": f"await asyncio.sleep({work_s})" if work_s else "pass",
         "isolate_clients=True": f"isolate_clients=True, {options}",
+        "ttl=3": f"ttl={ttl}",
         "timeout=30": f"timeout={timeout}",
     }
     if not is_fenced:
@@ -76,6 +77,11 @@ def test_the_default_seeds_find_a_plain_put_under_a_lock_however_short_the_work(
     load(sign_up_test(work_s, is_fenced=True, options=f"mode={mode!r}, {seeds}", timeout=timeout))[
         "test_no_guest_is_lost"
     ]()
+
+
+def test_the_bug_is_found_and_described_with_the_default_ttl_and_timeout():
+    with pytest.raises(AssertionError, match="delays a write of 'guests' by the holder of 'locks/guests'"):
+        load(sign_up_test(0, is_fenced=False, timeout=5, ttl=10))["test_no_guest_is_lost"]()
 
 
 def test_a_key_with_a_ttl_counts_as_a_lock():

@@ -134,7 +134,7 @@ async def dying_job():
 
 
 @pytest.mark.parametrize("start", ["create_task", "Task", "gather", "shield"])
-@pytest.mark.parametrize("stop", ["never", "exit stack", "timer"])
+@pytest.mark.parametrize("stop", ["never", "exit stack", "timer", "cancel and gather"])
 def test_a_dead_task_is_noticed_however_it_was_started_and_stopped(start, stop):
     async def scenario(cluster):
         with contextlib.ExitStack() as stack:
@@ -145,6 +145,9 @@ def test_a_dead_task_is_noticed_however_it_was_started_and_stopped(start, stop):
             elif stop == "timer":
                 asyncio.get_running_loop().call_later(0.1, running.cancel)
             await asyncio.sleep(1)
+            if stop == "cancel and gather":
+                running.cancel()
+                await asyncio.gather(running, return_exceptions=True)
             if handles:
                 with pytest.raises(KeyError):
                     await running
@@ -175,6 +178,28 @@ def test_cancelling_a_gather_just_as_one_of_its_tasks_fails_is_no_unnoticed_fail
         asyncio.get_running_loop().call_soon(gathered.cancel)
         with pytest.raises(asyncio.CancelledError):
             await gathered
+
+    once(scenario)
+
+
+def test_a_deadline_may_cancel_a_dead_task_whose_result_is_being_gathered():
+    async def scenario(cluster):
+        tasks = [asyncio.create_task(dying_job()), asyncio.create_task(asyncio.sleep(60))]
+        for task in tasks:
+            asyncio.get_running_loop().call_later(1, task.cancel)
+        assert isinstance((await asyncio.gather(*tasks, return_exceptions=True))[0], KeyError)
+
+    once(scenario)
+
+
+@pytest.mark.parametrize("wrap", ["gather", "shield"])
+def test_an_exception_that_was_passed_on_may_be_retrieved_from_its_task(wrap):
+    async def scenario(cluster):
+        task = asyncio.create_task(dying_job())
+        await asyncio.wait([outer := getattr(asyncio, wrap)(task)])
+        outer.cancel()
+        with pytest.raises(KeyError):
+            await task
 
     once(scenario)
 

@@ -257,6 +257,8 @@ class Transport(asyncio.Transport):
         super().__init__({"socket": self._socket, "sockname": (route[0], 0), "peername": (route[1], 0)})
         self.route = route
         self.is_forgotten = False
+        self.is_relayed = False
+        """Whether a proxy has taken the segments in transit, so that they arrive even if this end gives them up."""
         self._network = network
         self._scheduler = network.scheduler
         self._loop = loop
@@ -399,7 +401,8 @@ class Transport(asyncio.Transport):
         self._scheduler.at(arrival, self.deliver)
 
     def _discard_output(self) -> None:
-        self._wire.clear()
+        if not self.is_relayed:
+            self._wire.clear()
         self._unsent.clear()
         self._unsent_end = None
 
