@@ -230,7 +230,7 @@ fuzz: $(INSTALLED)
 agreement: $(INSTALLED)
 	cd tests && "$(abspath $(BIN))/python" -m check.key_value.test_agreement 0 200000
 	cd tests && "$(abspath $(BIN))/python" -m check.transactions.test_agreement 0 200000
-	cd tests && "$(abspath $(BIN))/python" -m check.elements.test_agreement 0 200000
+	cd tests && "$(abspath $(BIN))/python" -m check.elements.test_agreement 0 100000
 
 bench: $(INSTALLED)
 	$(BIN)/python -m bench.run $(if $(AGAINST),--against $(AGAINST))

@@ -62,6 +62,26 @@ def test_a_read_of_a_value_that_was_written_last_is_not_called_stale():
     ).startswith('Put "b" succeeded, creating version 1, although it began after put "c" had created version 2')
 
 
+def test_a_read_that_proves_an_unanswered_or_unordered_write_stays_in_the_explanation():
+    assert explain(
+        (0, 1, "cas", {"expected": None, "value": "a"}),
+        (2, 3, "put", {"value": "b"}),
+        (4, None, "cas", {"expected": "a", "value": "c"}),
+        (5, 6, "get", {"result": "c"}),
+    ).startswith('Get returned "c", but before it began put "b" succeeded')
+    assert explain(
+        (0, 1, "put", {"value": "b", "version": 2}),
+        (2, None, "put", {"value": "a"}),
+        (4, 5, "get", {"result": "a", "version": 1}),
+    ).endswith("and versions only increase.")
+    assert explain(
+        (0, 2, "append", {"value": "a", "result": 1}),
+        (4, 10, "append", {"value": "c", "result": 1}),
+        (5, 7, "append", {"value": "d", "result": 2}),
+        (7, 9, "get", {"result": "cd"}),
+    ).startswith('Get returned "cd"')
+
+
 def test_the_stale_read_is_blamed_although_a_correct_read_follows_it():
     assert explain(
         (1, 2, "put", {"value": "old"}),

@@ -8,7 +8,7 @@ from paxoskv.check.history import CAS, FAILED, GET, OK, SWAP, UNKNOWN, Columns, 
 from paxoskv.check.model.model import MODEL_FAILURES, Model, ModelHistory, ModelOperation
 from paxoskv.check.models import MultiRegister, Queue, Set
 from paxoskv.check.running.stopping import Stopped, interruptible
-from paxoskv.check.sentences import count_of, quote
+from paxoskv.check.sentences import quote
 
 
 def is_blind(history: History | ModelHistory, should_stop: Callable[[], bool] = lambda: False) -> bool:
@@ -29,14 +29,17 @@ def describe_unanswered_ending(history: History | ModelHistory) -> str:
     for key in history.keys:
         operations = history.operations(key)
         where = f" of key {quote(key)}" if key else ""
-        if any(each.kind == "drain" and each.outcome == "unknown" for each in operations):
-            return f"a drain{where} was not answered, so it may have taken any element, and losses may go unnoticed"
-        reads = [each for each in operations if each.kind == "read"]
-        read_at = max((each.start for each in reads if each.answered), default=-math.inf)
-        tried_at = max((each.start for each in reads), default=-math.inf)
-        adds = [each.finish for each in operations if each.kind == "add" and each.answered]
-        if unread := sum(finish is not None and read_at <= finish < tried_at for finish in adds):
-            return f"the last read{where} has no result, so the loss of {count_of(unread, 'element')} may go unnoticed"
+        # An unanswered drain may have taken any element, whatever the other drains have returned.
+        has_unanswered_drain = any(each.kind == "drain" and each.outcome == "unknown" for each in operations)
+        listings = [each for each in operations if each.kind in ("read", "drain")]
+        answered_at = max((each.start for each in listings if each.answered), default=-math.inf)
+        tried_at = max((each.start for each in listings), default=-math.inf)
+        insertions = (each.finish for each in operations if each.kind in ("add", "enqueue") and each.answered)
+        if has_unanswered_drain or any(
+            finish is not None and answered_at <= finish < tried_at for finish in insertions
+        ):
+            call = "the last read" if isinstance(history.model, Set) else "a drain"
+            return f"{call}{where} has no result, so a lost element may go unnoticed"
     return ""
 
 

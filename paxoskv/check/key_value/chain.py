@@ -321,7 +321,7 @@ class Chain:
         early = max(rows[:at], key=starts.__getitem__)
         low, high = versions[early], versions[late]
         writer = self.writers.get(low or 0)
-        if writer is not None and starts[writer] > self.columns.finishes[late]:
+        if writer is not None and self.noun != "list" and starts[writer] > self.columns.finishes[late]:
             early = writer  # A read of a fresh value is not stale.
         wrote = writer == early
         noun = self.noun
@@ -346,7 +346,12 @@ class Chain:
             )
             raise Violated(f"{fmt.describe(early)}, although before it began {already}.", early, late)
         witness = [early, late]
-        text = fmt.stale_read(early, late) if noun == "version" else ""
+        text = ""
+        if noun == "version" and writer is None and low != self._initial:
+            # An unanswered call wrote the value, and may have done so after `late`.
+            text = f"{fmt.describe(early)}, although before it began {fmt.describe(late)}, and versions only increase"
+        elif noun == "version":
+            text = fmt.stale_read(early, late)
         text = text or f"{fmt.describe(early)}, which had been overwritten before it began: {fmt.describe(late)}"
         if high in self.writers and self.writers[high] != late:
             witness.append(self.writers[high])

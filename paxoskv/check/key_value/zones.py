@@ -324,10 +324,18 @@ class Zones:
             return text_of(result)
         return result if isinstance(result, bytes) else None
 
-    def _blame(self, late: int, newer: int) -> int:
-        """`late`, or the writer of its value if that too began after `newer`. A read of a fresh value is not stale."""
+    def _fresh_writer(self, late: int, newer: int) -> int:
+        """The writer of the value of `late` if it began after `newer` had finished, so that the value is not stale."""
         writer = self._writers[self._clusters[self._value_of(late)]]
-        return writer if writer != _NONE and self._columns.starts[writer] > self._columns.finishes[newer] else late
+        return writer if writer != _NONE and self._columns.starts[writer] > self._columns.finishes[newer] else _NONE
+
+    def _blame(self, late: int, newer: int) -> int:
+        """The fresh writer in place of its reader, unless only that reader shows that the write took effect."""
+        writer = self._fresh_writer(late, newer)
+        return late if writer == _NONE or writer in self._form.unknowns else writer
+
+    def _describe_stale(self, late: int, newer: int) -> str:
+        return self._fmt.stale_read(late, newer) if self._fresh_writer(late, newer) == _NONE else ""
 
     def _explain_chain(self, root: int, cluster: int) -> None:
         """Report linked clusters whose order contradicts real time."""
@@ -339,7 +347,7 @@ class Zones:
         source = self._before[cluster]
         replacer = self._writers[cluster]
         witness = [late, first, replacer]
-        stale = fmt.stale_read(late, first)
+        stale = self._describe_stale(late, first)
         text = stale or f"{fmt.describe(late)}, but before it began {fmt.describe(first)}"
         if first != replacer:
             text += f", a newer value written by {fmt.identify(replacer)}"
@@ -378,17 +386,21 @@ class Zones:
         def find_late(side: int) -> int:
             return self._blame(max(members[side], key=starts.__getitem__), firsts[1 - side])
 
+        def rank(side: int) -> tuple[bool, float]:
+            late = find_late(side)
+            return late in self._readers and self._fresh_writer(late, firsts[1 - side]) == _NONE, starts[late]
+
         # Blame the initial block, or else the one with a stale read, or else the one with the last start.
         if _INITIAL in (one, other):
             side = (one, other).index(_INITIAL)
         else:
-            side = max((0, 1), key=lambda side: (find_late(side) in self._readers, starts[find_late(side)]))
+            side = max((0, 1), key=rank)
         late, newer = find_late(side), firsts[1 - side]
         if side:
             one, other = other, one
             members.reverse()
         witness = [late, newer]
-        stale = fmt.stale_read(late, newer)
+        stale = self._describe_stale(late, newer)
         text = stale or f"{fmt.describe(late)}, but before it began {fmt.describe(newer)}"
         if one == _INITIAL:
             if self._value_of(late) == self._form.initial:

@@ -227,11 +227,11 @@ def test_a_pass_gets_a_warning_if_the_call_that_would_reveal_a_loss_has_no_resul
     [warning] = check(
         history(Queue(), (0, 1, *dequeue(None)), (2, 3, *enqueue(1)), (4, None, "drain", None, None))
     ).warnings
-    assert warning.startswith("a drain was not answered")
+    assert warning.startswith("a drain has no result")
+    *calls, drain = sequence(dequeue(None), enqueue(1), ("drain", None, None))
+    assert check(ModelHistory(Queue(), [*calls, replace(drain, outcome="failed")])).warnings == [warning]
     calls = (0, 1, *read()), (2, 3, *add(1)), (4, None, *read())
-    assert check(history(Set(), *calls)).warnings == [
-        "the last read has no result, so the loss of 1 element may go unnoticed"
-    ]
+    assert check(history(Set(), *calls)).warnings == ["the last read has no result, so a lost element may go unnoticed"]
     assert check(history(Set(), *calls, (4, 5, *read(1)))).warnings == []
 
 
