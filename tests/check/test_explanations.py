@@ -88,7 +88,10 @@ def test_the_stale_read_is_blamed_although_a_correct_read_follows_it():
         (3, 4, "put", {"value": "new"}),
         (5, 6, "get", {"result": "old"}),
         (7, 8, "get", {"result": "new"}),
-    ).startswith('Client read "old", which "new" had already overwritten')
+    ) == (
+        'Client read "old", which "new" had already overwritten: before the read began, put "new" succeeded. '
+        'The latter is newer: put "old" succeeded before it began.'
+    )
 
 
 def test_writes_that_do_not_overlap_need_no_read():

@@ -410,7 +410,7 @@ class Zones:
                 text += "." if stale else ", and the value that it found had been overwritten by then."
         else:
             older = min(members[0], key=finishes.__getitem__)
-            then = max(members[1], key=starts.__getitem__)
+            then = newer if finishes[older] < starts[newer] else max(members[1], key=starts.__getitem__)
             witness += [older, then]
             successor = "it" if then == newer else fmt.identify(then)
             text += f". The latter is newer: {fmt.describe(older)} before {successor} began"
