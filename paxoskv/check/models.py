@@ -199,6 +199,8 @@ class Queue(BuiltInModel[tuple[Hashable, ...]]):
 _Registers = frozenset[tuple[Hashable, Hashable]]
 _READS: Final = ("read", "r")
 _WRITES: Final = ("write", "w")
+_SHARED_PAIRS_MAX: Final = 50_000
+"""Limits the memory of the states that a search of a multi-register keeps for sharing."""
 
 
 class _Default(enum.Enum):
@@ -235,34 +237,43 @@ class MultiRegister(BuiltInModel[_Registers]):
             raise ValueError("a txn that reads must return its accesses with the values that it read")
 
     def step(self, state: _Registers, operation: ModelOperation) -> Iterator[_Registers]:
-        yield from self._new_step()(state, operation)
+        registers = dict(state)
+        default = registers.get(_Default.REGISTER)
+        for action, register, value in _accesses(operation):
+            if action in _WRITES:
+                registers[tag_model_value(register)] = tag_model_value(value)
+            elif operation.answered and registers.get(tag_model_value(register), default) != tag_model_value(value):
+                return
+        yield frozenset(registers.items())
 
     def _prepare_step(self) -> Callable[[_Registers, ModelOperation], Iterable[_Registers]]:
-        is_overridden = getattr(self.step, "__func__", None) is not MultiRegister.step
-        return self.step if is_overridden else self._new_step()
-
-    @staticmethod
-    def _new_step() -> Callable[[_Registers, ModelOperation], list[_Registers]]:
+        if getattr(self.step, "__func__", None) is not MultiRegister.step:
+            return self.step
         # A search tries each operation in many states, so its accesses are decoded only once. The search keeps the
         # operations alive, so their ids are not reused.
-        decoded: dict[int, list[tuple[bool, Hashable, Hashable]]] = {}
-        default_key = _Default.REGISTER
+        decoded: dict[int, tuple[_Registers, list[tuple[bool, Hashable, Hashable]]]] = {}
+        # The same few states come up again and again. Sharing them saves most of the search's memory.
+        known: dict[_Registers, _Registers] = {}
 
         def step(state: _Registers, operation: ModelOperation) -> list[_Registers]:
-            steps = decoded.get(id(operation))
-            if steps is None:
-                steps = decoded[id(operation)] = [
-                    (is_write, tag_model_value(register), tag_model_value(value))
-                    for is_write, register, value in accesses(operation)
-                    if is_write or operation.answered
-                ]
+            entry = decoded.get(id(operation))
+            if entry is None:
+                entry = decoded[id(operation)] = _decode_accesses(operation, dict(state).get(_Default.REGISTER))
+            required, remaining = entry
+            if not required.issubset(state):
+                return []
+            if not remaining:
+                return [state]
             registers = dict(state)
-            for is_write, register, value in steps:
+            for is_write, register, value in remaining:
                 if is_write:
                     registers[register] = value
-                elif registers.get(register, registers.get(default_key)) != value:
+                elif registers.get(register, registers.get(_Default.REGISTER)) != value:
                     return []
-            return [frozenset(registers.items())]
+            after = frozenset(registers.items())
+            if len(known) * len(after) > _SHARED_PAIRS_MAX:
+                known.clear()
+            return [known.setdefault(after, after)]
 
         return step
 
@@ -324,6 +335,27 @@ def reports_change(operation: ModelOperation) -> bool:
 
 def _describe_update(operation: ModelOperation) -> str:
     return f"{operation.kind}({abbreviate(element_of(operation))})"
+
+
+def _decode_accesses(
+    operation: ModelOperation, default: Hashable
+) -> tuple[_Registers, list[tuple[bool, Hashable, Hashable]]]:
+    """The pairs that a state must have for the transaction's reads, and the accesses that such a test does not cover.
+
+    Those are the writes, reads after a write, and reads of the `default` value, which a state need not list.
+    """
+    required, remaining, written = [], [], set()
+    for is_write, name, given in accesses(operation):
+        register, value = tag_model_value(name), tag_model_value(given)
+        if is_write:
+            written.add(register)
+        elif not operation.answered:
+            continue
+        if register in written or value == default:
+            remaining.append((is_write, register, value))
+        else:
+            required.append((register, value))
+    return frozenset(required), remaining
 
 
 def _accesses(operation: ModelOperation) -> Any:

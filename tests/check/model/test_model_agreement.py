@@ -156,6 +156,22 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
     assert min(verdicts[Verdict.OK], verdicts[Verdict.ILLEGAL]) >= seeds // 30, verdicts
 
 
+@pytest.mark.parametrize("initial", [None, 1, {"a": True}])
+def test_the_step_that_a_multi_register_prepares_for_a_search_equals_its_plain_step(initial: Any) -> None:
+    rng, model = random.Random(0), MultiRegister(initial=initial)
+    state, prepared, accepted = model.initial(), model._prepare_step(), 0
+    operations = []
+    for number in range(2000):
+        steps = [(rng.choice("rw"), rng.choice("abc"), rng.choice((None, 1, True))) for _ in range(rng.randint(1, 3))]
+        operations.append(ModelOperation(number, 0, "txn", 0, 1, rng.choice(("ok", "ok", "unknown")), steps, steps))
+        operation = rng.choice(operations)
+        states = list(model.step(state, operation))
+        assert prepared(state, operation) == states
+        accepted += len(states)
+        state = states[0] if states and number % 4 else model.initial()
+    assert 500 < accepted < 1800
+
+
 @pytest.mark.parametrize(
     ("name", "method", "old", "new"),
     [
