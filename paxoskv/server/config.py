@@ -9,7 +9,7 @@ from paxoskv.core.cluster.map import Member
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.limits import KEY_BYTES_CEILING, VALUE_BYTES_CEILING, Capacity, Limits
-from paxoskv.core.units import parse_size
+from paxoskv.core.units import parse_duration, parse_size
 from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, convert_table, parse_toml
 from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
 from paxoskv.wire.members import ApplyFile
@@ -24,6 +24,11 @@ VALUE_LIMIT_MIN = 20
 RAFT_IS_NOT_SHARDED = (
     "Raft mode replicates one log to every node, so it cannot shard keys; leave replicas unset, or use Paxos mode"
 )
+PAXOS_HAS_NO_ELECTIONS = "Paxos mode has no elections; leave the election timeout unset, or use Raft mode"
+ELECTION_S_MIN = 0.02
+"""A shorter timeout would leave too little time for the disk syncs of an election."""
+ELECTION_S_MAX = 2.0
+"""A longer timeout would mislead: a node soon closes a silent connection to its leader, which starts an election."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +95,8 @@ class ClusterConfig:
     """The parsed file, of which a node keeps a copy in its data directory."""
     is_copy: bool = False
     """Whether this is that copy, whose addresses of other nodes may be out of date."""
+    election_s: float | None = None
+    """Raft mode's election timeout, or None if the file sets none."""
 
     def node(self, number: int) -> NodeConfig:
         """Return one node's settings. Raises ConfigurationError when it is not in the file."""
@@ -151,6 +158,18 @@ class Options:
         http, api = self.listen_http or node.listen_http, self.listen_api or node.listen_api
         return replace(self, cache_bytes=cache_bytes, listen_http=http, listen_api=api)
 
+    def check_against(self, cluster: ClusterConfig) -> None:
+        """Raise ConfigurationError if these options are unsafe with the file.
+
+        A leader's lease is as long as its own election timeout, and holds only if no follower votes sooner. Nodes do
+        not compare their timeouts, so leases need the one value that all nodes are known to share.
+        """
+        if self.lease_reads and cluster.election_s is not None:
+            raise ConfigurationError(
+                f"--lease-reads could serve stale reads with the 'election_timeout' in {cluster.path}; leave out "
+                "--lease-reads on every node, or remove the setting and start the node with --config"
+            )
+
     @property
     def capacity(self) -> Capacity:
         """The engine's resource limits."""
@@ -186,6 +205,9 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
         raise ValueError(f"mode is {table.mode!r}; it must be one of {', '.join(MODE_NAMES)}")
     if mode == "raft" and table.replicas:
         raise ValueError(RAFT_IS_NOT_SHARDED)
+    if mode != "raft" and table.election_timeout is not None:
+        raise ValueError(PAXOS_HAS_NO_ELECTIONS)
+    election_s = None if table.election_timeout is None else _election_s(table.election_timeout)
     sizes = convert_table(table.limits, LimitsTable, "[limits]")
     limits = Limits(
         _size("'key_bytes_max' in [limits]", sizes.key_bytes_max, 1, KEY_BYTES_CEILING),
@@ -197,7 +219,19 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
     ]
     _check_distinct(nodes)
     by_id = {node.id: node for node in nodes}
-    return ClusterConfig(table.cluster, mode, table.epoch, limits, by_id, path, table.replicas or 0, document)
+    return ClusterConfig(
+        table.cluster, mode, table.epoch, limits, by_id, path, table.replicas or 0, document, election_s=election_s
+    )
+
+
+def _election_s(value: float | str) -> float:
+    seconds = parse_duration(value) if isinstance(value, str) else value
+    if seconds is None or not ELECTION_S_MIN <= seconds <= ELECTION_S_MAX:
+        raise ValueError(
+            f"'election_timeout' is {value!r}; it must be a duration from {ELECTION_S_MIN * 1000:g}ms to "
+            f'{ELECTION_S_MAX:g}s, such as "100ms"; a number without a unit means seconds'
+        )
+    return seconds
 
 
 def _size(name: str, value: int | str, minimum: int, maximum: int) -> int:
@@ -297,6 +331,7 @@ def render(
     replicas: int | None = None,
     secure: bool = False,
     zones: dict[int, str] | None = None,
+    election_s: float | None = None,
 ) -> str:
     """Return the text of a cluster.toml. Each node is (id, client address, peer address, data directory)."""
     lines = [
@@ -307,6 +342,8 @@ def render(
     ]
     if replicas:
         lines.append(f"replicas = {replicas}")
+    if election_s is not None:
+        lines.append(f'election_timeout = "{election_s * 1000:.10g}ms"')
     for number, client, peer, data in nodes:
         lines += ["", "[[nodes]]", f"id = {number}", f'client = "{client}"', f'peer = "{peer}"', f'data = "{data}"']
         if zones:

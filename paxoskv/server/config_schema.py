@@ -28,6 +28,7 @@ class FileTable(Struct, forbid_unknown_fields=True):
     mode: str = "paxos"
     epoch: Annotated[int, Meta(ge=1, le=EPOCH_MAX)] = 1
     replicas: Annotated[int, Meta(ge=1, le=NODE_MAX)] | None = None
+    election_timeout: float | str | None = None
     limits: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
@@ -60,6 +61,7 @@ _EXPECTED = {
     "mode": f"one of {', '.join(MODE_NAMES)}, in quotes",
     "epoch": f"an integer from 1 to {EPOCH_MAX}",
     "replicas": f"an integer from 1 to {NODE_MAX}, such as replicas = 3",
+    "election_timeout": 'a duration, such as election_timeout = "100ms"',
     "zone": 'a name of up to 64 letters, digits and . : / _ -, such as zone = "eu-west-1a"',
     "limits": "a table",
     "key_bytes_max": 'a size, such as 1024 or "1Ki"',

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.membership.first_map import first_map
@@ -60,6 +61,7 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
 
 
 def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage) -> ClusterEngine[Any]:
+    options.check_against(config)
     return RaftEngine(
         number,
         storage.incarnation,
@@ -68,6 +70,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
         capacity=options.capacity,
+        timing=None if config.election_s is None else Timing.for_election_timeout(config.election_s),
         lease_reads=options.lease_reads,
         stored=storage.record_count,
         sweeps=True,

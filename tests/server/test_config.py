@@ -7,6 +7,7 @@ import pytest
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config
+from paxoskv.server.modes import MODES
 
 GOOD = """
 cluster = "orders"
@@ -117,7 +118,7 @@ BAD: dict[str, tuple[str | bytes, str, str]] = {
     "an unknown name": (
         f'clusterr = "c"\n{ONE}',
         "the file has an unknown setting 'clusterr'",
-        "it takes cluster, epoch",
+        "it takes cluster, election_timeout, epoch",
     ),
     "an unknown name of a node": (
         TEXT + 'listen = "127.0.0.1:1"\n',
@@ -317,3 +318,27 @@ def test_a_dollar_sign_in_an_existing_parent_is_not_a_variable(tmp_path: Path) -
     (tmp_path / "a$share").mkdir()
     (tmp_path / "a$share/other").touch()
     assert config.load(written(tmp_path, TEXT + 'data = "a$share/kv"')).node(1).data == tmp_path / "a$share/kv"
+
+
+@pytest.mark.parametrize(("setting", "seconds"), [('"100ms"', 0.1), ("0.05", 0.05), ("2", 2), ('" 1.5 s"', 1.5)])
+def test_the_election_timeout_is_a_duration(tmp_path, setting, seconds):
+    text = f'cluster = "c"\nmode = "raft"\nelection_timeout = {setting}\n{ONE}'
+    assert config.load(written(tmp_path, text)).election_s == seconds
+
+
+@pytest.mark.parametrize("setting", ["400", '"19ms"', "0", "-1", "nan", "inf", '"soon"', "true", "[1]"])
+def test_an_unusable_election_timeout_is_refused(tmp_path, setting):
+    message = refusal(tmp_path, f'cluster = "c"\nmode = "raft"\nelection_timeout = {setting}\n{ONE}')
+    assert "'election_timeout'" in message
+    assert '"100ms"' in message
+
+
+def test_paxos_mode_refuses_an_election_timeout(tmp_path):
+    assert "no elections" in refusal(tmp_path, f'cluster = "c"\nelection_timeout = 1\n{ONE}')
+
+
+def test_lease_reads_are_refused_with_an_election_timeout(tmp_path):
+    """A follower with a shorter timeout would vote for another leader during the lease."""
+    path = written(tmp_path, f'cluster = "c"\nmode = "raft"\nelection_timeout = 1\n{ONE}')
+    with pytest.raises(ConfigurationError, match="stale reads"):
+        MODES["raft"].build(config.load(path), 1, config.Options(lease_reads=True), None)

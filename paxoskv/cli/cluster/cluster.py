@@ -13,7 +13,7 @@ from types import FrameType
 
 import click
 
-from paxoskv.cli import format_command, json_option
+from paxoskv.cli import Seconds, format_command, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import discard_blocked_output, warn
 from paxoskv.core.engine import MODE_NAMES
@@ -62,6 +62,12 @@ _UNSET_CREDENTIALS = "unset PAXOSKV_TLS_CA PAXOSKV_USER PAXOSKV_PASSWORD"
     help="Paxos only: store each key on N nodes.  [default: on all nodes, or from DIR]",
 )
 @click.option(
+    "--election-timeout",
+    type=Seconds(config.ELECTION_S_MIN, config.ELECTION_S_MAX),
+    envvar="PAXOSKV_ELECTION_TIMEOUT",
+    help="Raft only: elect another leader after one to two times this much silence.  [default: 400ms, or from DIR]",
+)
+@click.option(
     "--replace",
     type=click.IntRange(1, 255),
     metavar="ID",
@@ -102,6 +108,7 @@ def cluster(
     base_port: int | None,
     mode: str | None,
     replicas: int | None,
+    election_timeout: float | None,
     replace: tuple[int, ...],
     http: bool,
     api: bool,
@@ -129,7 +136,8 @@ def cluster(
     if trace is not None:
         options += ["--trace", str(trace.absolute())]
     if replace:
-        launcher.check_settings(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode, replicas)
+        found = config.load(folder / launcher.CONFIG_NAME)
+        launcher.check_settings(found, nodes, base_port, mode, replicas, election_timeout)
         if trace is not None:
             _create_directory(trace)  # Fail before any node is replaced.
         for old, new in launcher.replace(folder, replace).items():
@@ -143,7 +151,10 @@ def cluster(
             )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
     local = launcher.LocalCluster(
-        launcher.prepare(folder, nodes, base_port, mode, replicas, secure), options, http=http, api=api
+        launcher.prepare(folder, nodes, base_port, mode, replicas, secure, election_timeout),
+        options,
+        http=http,
+        api=api,
     )
     for settings in local.config.nodes.values():
         if warning := settings.data_setting.expand().warning:

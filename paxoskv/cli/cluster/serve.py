@@ -195,7 +195,7 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     is_flag=True,
     envvar="PAXOSKV_LEASE_READS",
     help="Raft only: serve reads under a leader lease. Set it on all nodes. Reads can be stale if clock rates "
-    "differ by 10% or more.",
+    "differ by 10% or more. Cannot be combined with `election_timeout` in cluster.toml.",
 )
 @click.option(
     "--redis-serial",
@@ -349,6 +349,8 @@ def serve(
         runs_scripts=not no_scripts,
         is_cache_given=cache_bytes is not None,
     )
+    if file is not None:
+        options.check_against(file)  # Before the node joins, or creates its data directory.
     must_join = startup.must_join()
     # An admitted node that cannot start would cost the cluster a vote.
     if http_tls and must_join and startup.joining_node().tls_dir is None:

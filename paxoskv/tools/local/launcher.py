@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import errno
 import itertools
+import math
 import os
 import random
 import re
@@ -22,6 +23,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.cluster.quorum import blocking_size
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
+from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
@@ -80,6 +82,7 @@ def prepare(
     mode: str | None,
     replicas: int | None = None,
     secure: bool = False,
+    election_s: float | None = None,
 ) -> ClusterConfig:
     """Load the configuration in `folder`, creating it if the directory is new or empty.
 
@@ -90,16 +93,17 @@ def prepare(
     path = folder / CONFIG_NAME
     try:
         if not path.exists():
-            _create_config(
-                path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos", replicas, secure
-            )
+            if election_s is not None and mode != "raft":
+                raise ConfigurationError(config.PAXOS_HAS_NO_ELECTIONS)
+            base_port = BASE_PORT if base_port is None else base_port
+            _create_config(path, nodes or 3, base_port, mode or "paxos", replicas, secure, election_s)
             return config.load(path)
     except OSError as error:
         raise ConfigurationError(
             f"{folder} cannot be used: {error.strerror}; give a --dir that can be written to"
         ) from None
     found = config.load(path)
-    check_settings(found, nodes, base_port, mode, replicas)
+    check_settings(found, nodes, base_port, mode, replicas, election_s)
     if secure and not all(node.tls_dir for node in found.nodes.values()):
         raise ConfigurationError(
             f"{folder} holds a cluster without TLS; see docs/guides/secure.md, or use another --dir"
@@ -155,7 +159,12 @@ def _majority_remains(found: ClusterConfig, lost: Collection[int]) -> bool:
 
 
 def check_settings(
-    found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None, replicas: int | None
+    found: ClusterConfig,
+    nodes: int | None,
+    base_port: int | None,
+    mode: str | None,
+    replicas: int | None,
+    election_s: float | None,
 ) -> None:
     """Raise ConfigurationError if the cluster differs from any setting that is not None."""
     folder = found.path.parent
@@ -176,6 +185,13 @@ def check_settings(
         raise ConfigurationError(
             f"{folder} holds a cluster that was not created with --replicas {replicas}; start it without the option, "
             f"then run `paxoskv member set-replicas {replicas}`"
+        )
+    if election_s is not None and found.mode != "raft":
+        raise ConfigurationError(config.PAXOS_HAS_NO_ELECTIONS)
+    if election_s is not None and not math.isclose(election_s, found.election_s or Timing().election_s):
+        raise ConfigurationError(
+            f"{folder} holds a cluster with another election timeout; to change the timeout, put "
+            f'election_timeout = "{election_s * 1000:g}ms" at the top of {found.path}'
         )
 
 
@@ -258,7 +274,9 @@ def _log_path(configuration: ClusterConfig, number: int) -> Path:
     return configuration.path.parent / f"node-{number}.log"
 
 
-def _create_config(path: Path, nodes: int, base_port: int, mode: str, replicas: int | None, secure: bool) -> None:
+def _create_config(
+    path: Path, nodes: int, base_port: int, mode: str, replicas: int | None, secure: bool, election_s: float | None
+) -> None:
     """Write a new cluster's configuration. Raises OSError too."""
     folder = path.parent
     if folder.exists() and not folder.is_dir():
@@ -274,9 +292,8 @@ def _create_config(path: Path, nodes: int, base_port: int, mode: str, replicas: 
     ]
     try:
         path.touch(mode=0o600)
-        path.write_text(
-            config.render(f"local-{secrets.token_hex(4)}", mode, entries, replicas, secure), encoding="utf-8"
-        )
+        text = config.render(f"local-{secrets.token_hex(4)}", mode, entries, replicas, secure, election_s=election_s)
+        path.write_text(text, encoding="utf-8")
     except OSError:
         path.unlink(missing_ok=True)  # A partial file would block the next attempt.
         raise

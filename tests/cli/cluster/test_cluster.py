@@ -352,3 +352,13 @@ def test_a_restart_updates_only_the_endpoints_in_client_env(tmp_path: Path) -> N
     setup.update_endpoints(["127.0.0.1:2"])
     assert path.read_text() == "export PAXOSKV_ENDPOINTS=127.0.0.1:2\n" + rest
     assert setup.read_environment()["PAXOSKV_PASSWORD"] == "a b"
+
+
+def test_the_election_timeout_is_written_to_a_new_raft_cluster_and_must_match_later(tmp_path):
+    with pytest.raises(ConfigurationError, match="no elections"):
+        prepare(tmp_path, None, None, None, election_s=0.1)
+    assert prepare(tmp_path, None, None, "raft", election_s=0.07).election_s == pytest.approx(0.07)
+    for given in (None, 0.07):
+        assert prepare(tmp_path, None, None, None, election_s=given).election_s == pytest.approx(0.07)
+    with pytest.raises(ConfigurationError, match='election_timeout = "400ms"'):
+        prepare(tmp_path, None, None, None, election_s=0.4)
