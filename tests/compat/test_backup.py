@@ -190,7 +190,7 @@ def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH])
 def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
         for node in (1, 2):
