@@ -73,7 +73,7 @@ NO_RECIPES = {
 NOT_A_RECIPE = [
     ("README.md", r"make demo|pip install|paxoskv verify", "installs, or starts its own cluster"),
     ("docs/tutorial.md", r"\A\$ |pip install", "a session that starts a cluster and the programs, and freezes a node"),
-    ("docs/tutorial.md", r"Recorder", "injects its own fault"),
+    ("docs/tutorial.md", r"SIGSTOP", "injects its own fault"),
     ("docs/guides/any-language.md", r"paxoskv cluster|\$ redis-cli", "starts a gateway, and shows how to connect"),
     ("docs/guides/any-language.md", r"SIGSTOP", "injects its own faults"),
     ("docs/guides/from-etcd.md", r"etcd\.json", "an operator's commands"),
