@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from paxoskv.cli.streams import ignore_output_errors, output_errors, repair_standard_streams, say
+from paxoskv.cli.suggestions import add_hint
 from paxoskv.core.build import COMPILED
 from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, PaxosKVError
 from paxoskv.core.text import value_fields
@@ -170,7 +171,7 @@ class _Group(click.Group):
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:
-            if isinstance(error, click.NoSuchOption) and not error.possibilities:
+            if isinstance(error, click.NoSuchOption) and not add_hint(error):
                 error.message += " Put a command's options after its name."  # type: ignore[misc]
             if ctx.meta[_AS_JSON]:
                 _print_error("bad-usage", error.format_message())
@@ -188,10 +189,8 @@ class _Group(click.Group):
             report(error, as_json)
             raise SystemExit(exit_code(error)) from None
         except click.UsageError as error:
-            if isinstance(error, click.NoSuchCommand):
-                from paxoskv.cli.suggestions import suggest_commands
-
-                suggest_commands(error)
+            if isinstance(error, click.NoSuchCommand | click.NoSuchOption):
+                add_hint(error)
             if as_json:
                 _print_error("bad-usage", error.format_message())
             raise

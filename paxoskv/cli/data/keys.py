@@ -1,6 +1,5 @@
 """The commands that read and write keys."""
 
-import difflib
 import itertools
 import json
 import math
@@ -17,6 +16,7 @@ from paxoskv.cli import ABSENT_OR_CONFLICT, Seconds, json_option
 from paxoskv.cli.data.delete_prefix import delete_prefix
 from paxoskv.cli.params import ListOption, expand_home
 from paxoskv.cli.streams import printing_result, warn, write_all
+from paxoskv.cli.suggestions import find_advice, find_names
 from paxoskv.client.blocking.client import BlockingClient
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.core.errors import OutOfLimits
@@ -108,7 +108,10 @@ class _ValueCommand(click.Command):
             if argument == "-h":
                 raise click.UsageError("For help use --help. The value -h must follow all options and a --.", ctx)
             if name.startswith("--") and name not in known:
-                advice = "".join(f" Did you mean {other}?" for other in difflib.get_close_matches(name, known, 1))
+                if advice := find_advice(ctx, name):
+                    raise click.UsageError(f"No such option {name!r}. {advice}", ctx)
+                if meant := find_names(ctx, name):
+                    advice = f" Did you mean {' or '.join(meant)}?"
                 raise click.UsageError(
                     f"No such option {name!r}.{advice} A value that begins with -- must follow all options and a --.",
                     ctx,
@@ -379,13 +382,19 @@ def scan(
         _print(options, {"count": count}, str(count))
     if not count:
         if not options["as_json"]:
-            click.echo(describe_no_keys(prefix) if first is last is None else "no key is in that range", err=True)
+            in_range = f"no key is in that range{_note_on_pattern(prefix)}"
+            click.echo(describe_no_keys(prefix) if first is last is None else in_range, err=True)
         raise SystemExit(ABSENT_OR_CONFLICT)
 
 
 def describe_no_keys(prefix: str) -> str:
     """Say that no key has the prefix."""
-    return f"no key begins with {prefix!r}" if prefix else "there are no keys"
+    return f"no key begins with {prefix!r}{_note_on_pattern(prefix)}" if prefix else "there are no keys"
+
+
+def _note_on_pattern(prefix: str) -> str:
+    wildcard = next((each for each in prefix if each in "*?["), None)
+    return f"; the argument is a prefix, not a pattern, so {wildcard} matches only itself" if wildcard else ""
 
 
 def escaped(data: bytes) -> str:
@@ -434,7 +443,8 @@ def delete(key: str | None, is_prefix: bool, all_keys: bool, if_version: int | N
         _print(options, {"deleted": count}, str(count))
         if not count:
             if not options["as_json"]:
-                click.echo(f"no key begins with '{escaped(name)}'" if name else "there are no keys", err=True)
+                none = f"no key begins with '{escaped(name)}'{_note_on_pattern(os.fsdecode(name))}"
+                click.echo(none if name else "there are no keys", err=True)
             raise SystemExit(ABSENT_OR_CONFLICT)
         return
     with _client(options) as kv:
