@@ -37,7 +37,7 @@ class KeyOperations(ABC):
             timeout: Seconds allowed, or `None` for the client's default.
 
         Returns:
-            The key's `Entry`, which is `Entry(None, 0)` if the key is absent.
+            The key's `Entry`, which is `Entry(None, 0)` if the key is absent. The value is in `entry.value`.
         """
         reply = await self._call((GET, bytes_of(key, "key"), None, None, None, None), timeout)
         return tuple.__new__(Entry, reply[1:3])  # A named tuple's own constructor is a Python function.

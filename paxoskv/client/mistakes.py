@@ -1,7 +1,10 @@
 """Tells an application about mistakes that would otherwise be silent or obscure."""
 
 import logging
-from typing import Final, NoReturn, Self
+import warnings
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+
+ResultT = TypeVar("ResultT", bound=type[tuple[Any, ...]])
 
 _log: Final = logging.getLogger("paxoskv")
 
@@ -14,6 +17,44 @@ def log_mistake(message: str, error: BaseException | None = None) -> None:
     if is_unheard and _log.isEnabledFor(logging.WARNING) and logging.lastResort is not None:
         info = None if error is None else (type(error), error, error.__traceback__)
         logging.lastResort.handle(_log.makeRecord(_log.name, logging.WARNING, "", 0, "paxoskv: %s", (message,), info))
+
+
+def warns_if_compared_with_value(result: ResultT) -> ResultT:
+    """Make a named tuple warn if it is compared with a value, in place of its first field. The outcome is the same.
+
+    This is a decorator because mypy reports such a comparison only if it sees no `__eq__` in the class.
+    """
+    name, field = result.__name__, vars(result)["_fields"][0]
+
+    def add_warning(method: str) -> None:
+        compare = getattr(tuple, method)
+
+        def compare_and_warn(self: tuple[Any, ...], other: object) -> Any:
+            if isinstance(other, str | bytes | int):
+                message = f"{name} is a tuple, and never equals {type(other).__name__}; compare its `.{field}` instead"
+                warnings.warn(message, RuntimeWarning, stacklevel=2)
+            return compare(self, other)
+
+        setattr(result, method, compare_and_warn)
+
+    add_warning("__eq__")
+    add_warning("__ne__")
+    return result
+
+
+class AsyncOnly:
+    """An asynchronous context manager that explains why a plain `with` fails."""
+
+    if not TYPE_CHECKING:  # Type checkers should still reject the `with`.
+
+        def __enter__(self) -> NoReturn:
+            raise TypeError(
+                f"this {type(self).__name__} is for asyncio: use `async with`, or get a blocking client from "
+                "`paxoskv.sync.connect()`"
+            )
+
+        def __exit__(self, *details: object) -> None:
+            """Python looks this up before it calls `__enter__`."""
 
 
 class Unpicklable:

@@ -3,14 +3,20 @@
 import warnings
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from paxoskv.client.mistakes import warns_if_compared_with_value
+
 Value_co = TypeVar("Value_co", bound=bytes | None, covariant=True)
 
 
+@warns_if_compared_with_value
 class Entry(NamedTuple):
     """A key's state.
 
-    Like any tuple with fields, it is true even if the key is absent. Testing the truth of such an entry gives a
-    `RuntimeWarning`. Test `entry.value is None` instead.
+    An entry never equals a value: `kv.get(key) == b"hello"` is false, and gives a `RuntimeWarning`. Compare
+    `entry.value`, which is `bytes` even if a `str` was written.
+
+    Like any tuple with fields, an entry is true even if the key is absent. Testing the truth of such an entry gives
+    a `RuntimeWarning`. Test `entry.value is None` instead.
 
     Attributes:
         value: The value, or `None` if the key is absent.
@@ -41,6 +47,7 @@ class Found(NamedTuple, Generic[Value_co]):
     version: int
 
 
+@warns_if_compared_with_value
 class ActionResult(NamedTuple):
     """The result of one action of an `Atomic` transaction.
 
@@ -55,6 +62,7 @@ class ActionResult(NamedTuple):
     version: int
 
 
+@warns_if_compared_with_value
 class Counter(NamedTuple):
     """The result of `Client.incr()`.
 
@@ -67,6 +75,7 @@ class Counter(NamedTuple):
     version: int
 
 
+@warns_if_compared_with_value
 class Appended(NamedTuple):
     """The result of `Client.append()`.
 
@@ -79,6 +88,7 @@ class Appended(NamedTuple):
     version: int
 
 
+@warns_if_compared_with_value
 class Swapped(NamedTuple):
     """The result of `Client.swap()`.
 

@@ -43,6 +43,44 @@ def test_an_absent_entry_is_true_but_warns_at_the_line_that_tests_it():
     assert paxoskv.Entry(b"", 1)
 
 
+@pytest.mark.parametrize(
+    ("result", "value", "field"),
+    [
+        (paxoskv.Entry(b"hello", 1), "hello", "value"),
+        (paxoskv.Entry(b"hello", 1), b"hello", "value"),
+        (paxoskv.ViewEntry("hello", 1), "hello", "value"),
+        (paxoskv.ActionResult(b"hello", 1), b"hello", "value"),
+        (paxoskv.Counter(1, 1), 1, "value"),
+        (paxoskv.Appended(5, 1), 5, "length"),
+        (paxoskv.Swapped(b"hello", 1), b"hello", "old"),
+    ],
+)
+def test_a_result_never_equals_its_value_and_warns_at_the_line_that_compares_them(result, value, field):
+    with pytest.warns(RuntimeWarning, match=rf"compare its `\.{field}`") as caught:
+        assert [result == value, value == result, result != value] == [False, False, True]
+    assert [each.filename for each in caught] == [__file__] * 3
+    plain = tuple(result)
+    assert [result == plain, result != plain, result in (None, [*plain])] == [True, False, False]
+    assert hash(result) == hash(plain)
+    assert pickle.loads(pickle.dumps(result)) == result
+
+
+async def test_a_plain_with_on_an_asyncio_object_names_both_remedies():
+    kv = paxoskv.connect("127.0.0.1:1")
+    view = kv.view("v/")
+    for each in (kv, kv.lock("l"), kv.semaphore("s", 2), kv.lease(), kv.watch("w"), view.lease(), view.watch("w")):
+        with pytest.raises(TypeError, match=r"`async with`.*`paxoskv\.sync\.connect"), each:
+            pass
+    await kv.close()
+
+
+@pytest.mark.parametrize(
+    ("client", "connect"), [(paxoskv.Client, paxoskv.connect), (paxoskv.sync.BlockingClient, paxoskv.sync.connect)]
+)
+def test_a_client_class_needs_only_endpoints_and_has_the_defaults_of_connect(client, connect):
+    assert client.__init__.__kwdefaults__ == connect.__kwdefaults__
+
+
 def check_cannot_be_copied(kv):
     view = kv.view("v/")
     users = [kv.lock("l"), kv.semaphore("s", 2), kv.election("e"), kv.lease(), kv.watch("w")]

@@ -22,15 +22,18 @@ def is_accepted_value(line):
 
 
 def is_relaxed_requirement(line, current):
-    """Return whether a command that required some parameters now requires none."""
-    name, found, _ = line.partition(" requires ")
-    return bool(found) and f"{name} requires ()" in current
+    """Return whether a command or function now requires only the first few of the parameters that it required."""
+    name, found, required = line.partition(" requires ")
+    names = required.strip("()").split(", ")
+    return bool(found) and any(f"{name} requires ({', '.join(names[:end])})" in current for end in range(len(names)))
 
 
 def has_gained_a_default(line, current):
     """Return whether a required parameter has kept its name and position, and is now optional."""
     start, found, position = line.rpartition(" at ")
-    return bool(found) and any(each.startswith(f"{start}=") and each.endswith(f" at {position}") for each in current)
+    if not found:  # A keyword-only parameter has no position.
+        return " takes " in line and any(each.startswith(f"{line}=") for each in current)
+    return any(each.startswith(f"{start}=") and each.endswith(f" at {position}") for each in current)
 
 
 @pytest.fixture(scope="module")

@@ -21,6 +21,7 @@ from paxoskv.client.fence import Fence
 from paxoskv.client.leases.key import LeaseKey, LeaseTenure
 from paxoskv.client.leases.loss import LeaseLoss
 from paxoskv.client.leases.store import LeaseStore
+from paxoskv.client.mistakes import AsyncOnly
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.store import Owner
 from paxoskv.core.errors import BadRequest, ClientClosed, OutcomeUnknown, PaxosKVError
@@ -29,7 +30,7 @@ _TTL_S_MIN: Final = 0.1
 _LEASE_CLOSED: Final = "this lease is closed; call lease() again for another"
 
 
-class Lease:
+class Lease(AsyncOnly):
     """A set of self-renewing keys, from `Client.lease()`. Tasks may share it, and leaving `async with` closes it.
 
     The keys are renewed every third of the TTL until the lease is closed, which deletes them, or until the client is

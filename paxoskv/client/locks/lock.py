@@ -9,7 +9,7 @@ from typing import Any, Final, Self
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.acquisition import Acquisition, AcquisitionPhase, LockStore, is_foreign
-from paxoskv.client.mistakes import log_mistake
+from paxoskv.client.mistakes import AsyncOnly, log_mistake
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, PaxosKVError, Unavailable
 
@@ -39,7 +39,7 @@ class LockNotReached(LockTimeout, NotReached):
     """The timeout ended while no node could be reached."""
 
 
-class Lock:
+class Lock(AsyncOnly):
     """A self-renewing lock, from `Client.lock()`. It is not reentrant, and each task needs its own object.
 
     `async with` acquires the lock, gives the lock itself to `as`, and releases it at the end. If the lock is lost

@@ -87,7 +87,7 @@ class BlockingTransaction(_Writes):
         self._read = read
 
     def get(self, key: Data) -> bytes | None:
-        """See `Transaction.get`. This returns the value itself, not an awaitable."""
+        """See `Transaction.get`. This returns the value itself, not an awaitable or an `Entry`."""
         name = bytes_of(key, "key")
         if self._workspace.needs_read(name):
             self._workspace.record_read(name, self._read(name))
@@ -111,7 +111,8 @@ class Transaction(_Writes):
     def get(self, key: Data) -> Awaitable[bytes | None]:
         """Read a key, and make the commit depend on its version. A key that this run has written is not read.
 
-        An async function awaits the result. A plain function gets the value itself.
+        An async function awaits the result. A plain function gets the value itself. Unlike `Client.get()`, this
+        gives the bare value, not an `Entry`.
 
         Args:
             key: The key to read.

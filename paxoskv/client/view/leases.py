@@ -6,6 +6,7 @@ from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.fence import Fence
 from paxoskv.client.leases.lease import Lease
 from paxoskv.client.leases.loss import LeaseLoss
+from paxoskv.client.mistakes import AsyncOnly
 from paxoskv.client.view.scope import Scope
 
 V = TypeVar("V")
@@ -43,7 +44,7 @@ class LeaseKeys(Generic[V, Source]):
         return self._lease._fence_key(self._scope.key(key))
 
 
-class ViewLease(LeaseKeys[V, Lease]):
+class ViewLease(LeaseKeys[V, Lease], AsyncOnly):
     """A `Lease` with a view's keys and values, from `View.lease()`. Leaving `async with` closes it."""
 
     async def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:

@@ -7,6 +7,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from paxoskv.client import bulk
 from paxoskv.client.arguments import Data, bytes_of, key_text
+from paxoskv.client.mistakes import warns_if_compared_with_value
 from paxoskv.client.results import Entry
 from paxoskv.client.view.codecs import Codec, MsgpackCodec
 from paxoskv.core.errors import BadRequest, DecodeError, PaxosKVError
@@ -15,6 +16,7 @@ V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)
 
 
+@warns_if_compared_with_value
 class ViewEntry(NamedTuple, Generic[V_co]):
     """A key's state in a `View`. Unlike an `Entry`, it is false if the key is absent.
 

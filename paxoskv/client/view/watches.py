@@ -4,6 +4,7 @@ from collections import deque
 from typing import Generic, Protocol, Self, TypeVar
 
 from paxoskv.client.arguments import Seconds
+from paxoskv.client.mistakes import AsyncOnly
 from paxoskv.client.store import Event
 from paxoskv.client.view.scope import Scope, ViewItem
 from paxoskv.client.watches.watch import Watch
@@ -85,7 +86,7 @@ class WatchEvents(Generic[V, Source]):
         return items
 
 
-class ViewWatch(WatchEvents[V, Watch]):
+class ViewWatch(WatchEvents[V, Watch], AsyncOnly):
     """A `Watch` that yields each `ViewItem`, from `View.watch()`. Use it with `async with` and `async for`.
 
     A value that cannot be decoded raises `DecodeError` in place of its event. The watch goes on, and loses no other.

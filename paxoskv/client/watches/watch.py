@@ -7,13 +7,14 @@ from types import TracebackType
 from typing import Any
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of
+from paxoskv.client.mistakes import AsyncOnly
 from paxoskv.client.store import Event, Owner
 from paxoskv.client.watches.reader import WatchReader
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.wire.net.machine import current_machine
 
 
-class Watch(AsyncGenerator[Event, None]):
+class Watch(AsyncGenerator[Event, None], AsyncOnly):
     """The state of a key or prefix and then its changes, from `Client.watch()`. `async for` yields each `Event`.
 
     A watch begins with the *first state*: one event for a watched key, even an absent one, or one for each key that
