@@ -24,7 +24,7 @@ from paxoskv.tools.local import launcher, roster
 
 _POLL_S = 0.1
 _ENVIRONMENT_NAME = "client.env"
-_UNSET_CREDENTIALS = "unset PAXOSKV_TLS_CA PAXOSKV_USER PAXOSKV_PASSWORD"
+_CREDENTIALS = ("PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD")
 
 
 @click.command(short_help="Run a whole cluster on this machine.")
@@ -281,12 +281,14 @@ def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: 
         _report(as_json, f"HTTP API: {url}", event="api", url=url)
     endpoints = ",".join(local.endpoints)
     export = f". {shlex.quote(str(environment.absolute()))}" if environment else f"export PAXOSKV_ENDPOINTS={endpoints}"
-    if not any(node.tls_dir for node in local.config.nodes.values()):
-        export = f"{_UNSET_CREDENTIALS}; {export}"  # The shell may have sourced a secure cluster's client.env.
-    put, get = format_command("put", "greeting", "hello"), format_command("get", "greeting")
+    commands = [export, format_command("put", "greeting", "hello"), format_command("get", "greeting")]
+    # A shell that has sourced a secure cluster's client.env could not connect to a cluster without TLS.
+    stale = [name for name in _CREDENTIALS if os.environ.get(name)]
+    if stale and not any(node.tls_dir for node in local.config.nodes.values()):
+        commands.insert(0, f"unset {' '.join(stale)}")
     _report(
         as_json,
-        f"all {len(local.nodes)} nodes ready. Next, in another shell:\n  {export}; {put}; {get}",
+        "\n  ".join([f"all {len(local.nodes)} nodes ready. Next, in another shell:", *commands]),
         event="all-ready",
         endpoints=endpoints,
         config=str(local.config.path),

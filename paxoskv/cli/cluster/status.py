@@ -85,6 +85,7 @@ def _peers(status: Status) -> object:
 
 _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("node", _field("node")),
+    ("mode", _field("mode")),
     ("incarnation", _field("incarnation")),
     ("cluster id", lambda status: (status.get("cluster_id") or "")[:_ID_CHARACTERS] or None),
     ("release", _field("release")),
@@ -125,7 +126,7 @@ def _match(status: Status) -> object:
     return " ".join(f"{number}:{follower.get('match')}" for number, follower in followers.items()) or None
 
 
-# In Raft mode, these follow the node id.
+# In Raft mode, these follow the node id and the mode.
 _RAFT_ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("role", _field("raft", "role")),
     ("term", _field("raft", "term")),
@@ -142,7 +143,7 @@ _NAME_WIDTH = max(len(name) for name, _ in [*_ROWS, *_RAFT_ROWS])
 @timeout_option
 @json_option("Print a JSON array with one object for each endpoint.")
 def status(endpoints: str, timeout: float, as_json: bool) -> None:
-    """Show each node's state, peers, key count, disk latency and counters.
+    """Show each node's state, mode, peers, key count, disk latency and counters.
 
     One endpoint is enough to find all members, which are grouped by zone. In Raft mode, also show each node's role,
     term, leader and log positions. The findings of `paxoskv health` follow, and the last line says how many more
@@ -252,7 +253,7 @@ def _table(nodes: Sequence[Status], running: set[str], title: str) -> Table:
     table.add_row("up", *[Text("via peers", "yellow") if node["address"] in running else _up(node) for node in nodes])
     raft = any("raft" in node for node in nodes)
     zone = [("zone", _zone)] if not title and any([_zone(node) for node in nodes if node["up"]]) else []
-    for name, lookup in [_ROWS[0], *zone, *(_RAFT_ROWS if raft else ()), *_ROWS[1:]]:
+    for name, lookup in [_ROWS[0], *zone, _ROWS[1], *(_RAFT_ROWS if raft else ()), *_ROWS[2:]]:
         table.add_row(name, *[Text(_show(lookup(node)) if node["up"] else "") for node in nodes])
     return table
 

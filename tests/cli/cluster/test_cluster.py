@@ -53,6 +53,13 @@ class Running:
             pass
         return self.lines[-1].rstrip("\n")
 
+    def next_commands(self) -> str:
+        """Read the commands that follow the greeting."""
+        first = len(self.lines)
+        while not self.line().endswith("get greeting"):
+            pass
+        return "".join(self.lines[first:])
+
     def end(self, signal_number: int = signal.SIGINT) -> tuple[int, str, str]:
         """Send the signal, and return the exit code, the remaining stdout and stderr."""
         self.process.send_signal(signal_number)
@@ -74,17 +81,23 @@ def running(*arguments: str, **environment: str) -> Iterator[Running]:
 
 
 def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> None:
+    stale = dict.fromkeys(["PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD"], "stale")
     folder, base = tmp_path / "data", free_base_port(3)
-    with running("--nodes", "3", "--dir", str(folder), "--base-port", str(base)) as cluster:
+    with running("--nodes", "3", "--dir", str(folder), "--base-port", str(base), **stale) as cluster:
         for number in (1, 2, 3):
             ready = (
                 f"node {number} ready: clients 127.0.0.1:{base + number}, peers 127.0.0.1:{base + 100 + number}, pid "
             )
             assert cluster.line().startswith(ready)
         assert cluster.line() == "all 3 nodes ready. Next, in another shell:"
-        stale = os.environ | dict.fromkeys(["PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD"], "stale")
         pasted = subprocess.run(
-            cluster.line(), shell=True, capture_output=True, text=True, cwd="/", env=stale, check=True
+            cluster.next_commands(),
+            shell=True,
+            capture_output=True,
+            text=True,
+            cwd="/",
+            env=os.environ | stale,
+            check=True,
         )
         assert pasted.stdout.splitlines()[1:] == ["hello"]
         assert config.load(folder / "cluster.toml").nodes.keys() == {1, 2, 3}
@@ -154,7 +167,7 @@ def test_a_dead_node_is_reported_with_its_restart_command(tmp_path: Path) -> Non
     with running("--dir", str(tmp_path), "--base-port", str(base), "--cache-bytes", "2m") as cluster:
         pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
         cluster.until("all 3 nodes ready")
-        cluster.line()
+        cluster.next_commands()
         assert f"node 1 answers at 127.0.0.1:{base + 1}" in refusal("--dir", str(tmp_path))
         os.kill(pid, signal.SIGKILL)
         assert cluster.line() == (
@@ -189,7 +202,7 @@ def test_loss_of_the_majority_is_reported(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
         cluster.until("all 3 nodes ready")
-        cluster.line()
+        cluster.next_commands()
         os.kill(pids[0], signal.SIGKILL)
         assert "the other nodes keep running" in cluster.line()
         cluster.line()
@@ -201,7 +214,7 @@ def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
         cluster.until("all 3 nodes ready")
-        cluster.line()
+        cluster.next_commands()
         os.kill(pids[0], signal.SIGKILL)
         cluster.line()
         command = shlex.split(cluster.line())
@@ -305,7 +318,7 @@ def test_every_option_can_be_an_environment_variable(tmp_path: Path) -> None:
     variables = {"DIR": str(folder), "NODES": "1", "BASE_PORT": str(base), "TRACE": str(traces), "MODE": "raft"}
     with running(**{f"PAXOSKV_{name}": value for name, value in variables.items()}) as cluster:
         assert cluster.until("all ").startswith("all 1 nodes ready")
-        cluster.line()
+        cluster.next_commands()
         assert cluster.end()[0] == 0
     assert config.load(folder / "cluster.toml").mode == "raft"
     assert os.listdir(traces) == ["node-1.jsonl"]

@@ -10,6 +10,7 @@ from paxoskv.tools.local.launcher import LocalCluster
 
 DOCUMENTED = [
     "up",
+    "mode",
     "incarnation",
     "keys",
     "journal rows",
@@ -32,6 +33,7 @@ def test_a_healthy_cluster_shows_every_documented_row_for_every_node_in_80_colum
     found = rows(result.stdout)
     assert found["up"] == ["yes", "yes", "yes"]
     assert found["node"] == ["1", "2", "3"]
+    assert found["mode"] == ["paxos"] * 3
     assert found["build"] == ["interpreted"] * 3
     for name in DOCUMENTED:
         assert len(found[name]) == 3
