@@ -233,6 +233,8 @@ class History:
         initial: The value and version of each key that existed before the history. The version may be None.
         time_unit: "s" if times are seconds. For a file without timestamps, it is "line" if times are line numbers, or
             "entry" if they count entries because several share a line.
+        number_unit: What `Operation.number` counts: "line" in a file, or "entry" if several entries share a line or
+            there is no file.
         warnings: Possible problems with the input file. They do not affect the verdict.
         ignored: The number of input entries that are not checked, by reason.
         keying: How the reader divided the input into keys. None if the history was not read from a file.
@@ -246,6 +248,7 @@ class History:
         self.faults: list[Fault] = list(faults)
         self.initial: dict[bytes, tuple[Value, int | None]] = {}
         self.time_unit = "s"
+        self.number_unit = "entry"
         self.warnings: list[str] = []
         self.ignored: Counter[str] = Counter()
         self.keying: Keying | None = None

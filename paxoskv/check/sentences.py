@@ -1,5 +1,7 @@
 """Formats operations and values for messages."""
 
+from collections.abc import Iterable
+
 from paxoskv.check.history import Columns, Fault, Operation, Value
 from paxoskv.check.model.model import ModelOperation
 from paxoskv.check.stored_values import escape, to_edn
@@ -121,6 +123,15 @@ def describe(operation: Operation, unit: str = "s", notation: str = "text") -> s
     """The call, client, time interval and outcome."""
     who = f"by client {name(operation.client)} ({when(operation, unit)})"
     return f"{call(operation, notation)} {who} {answer(operation, notation)}"
+
+
+def list_witness(witness: Iterable[Operation], unit: str = "s", notation: str = "text", label: str = "") -> list[str]:
+    """A heading and the operations, earliest first. With a `label`, such as "line", each also shows its number."""
+    lines = [
+        (f"  {label} {each.number}: " if label else "  ") + describe(each, unit, notation)
+        for each in sorted(witness, key=lambda each: (each.start, each.number))
+    ]
+    return ["calls that prove it, earliest first:", *lines] if lines else []
 
 
 class RowFormatter:

@@ -163,6 +163,7 @@ def _to_key_values(
         history = History(faults=recording.faults, rows_max=rows_max)
         key_value.add_calls(recording, history, model, initial, options.nil_reads)
         history.time_unit, history.ignored = recording.time_unit, recording.ignored
+        history.number_unit = "line" if recording.numbers is recording.lines else "entry"
         history.warnings += recording.warnings
         return history
 
@@ -171,6 +172,7 @@ def _to_key_values(
         history = _convert_calls(parsed, options, None, convert, progress)
     else:
         history = History(rows_max=rows_max)
+        history.number_unit = "line"
         missing = jsonl.read(parsed, history, options)
         if model != "auto":
             _check_kinds(history, model)

@@ -13,7 +13,7 @@ from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.recording.model_recorder import ModelRecorder
 from paxoskv.check.recording.recorder import Recorder
 from paxoskv.check.report import write_html
-from paxoskv.check.sentences import describe, quote
+from paxoskv.check.sentences import list_witness, quote
 from paxoskv.check.transactions.history import TransactionHistory
 from paxoskv.check.transactions.recorder import TransactionRecorder
 from paxoskv.check.verdict import Verdict
@@ -85,7 +85,7 @@ def assert_linearizable(
     notation = history.notation if isinstance(history, History) else "text"
     for key in failing[:_KEYS_SHOWN_MAX]:
         lines.append(f"key {quote(key.key)}: {key.sentence}" if key.key else key.sentence)
-        lines += [f"    {describe(operation, history.time_unit, notation)}" for operation in key.witness]
+        lines += [f"    {line}" for line in list_witness(key.witness, history.time_unit, notation)]
         if key.counterexample is not None:
             lines += [f"    {line}" for line in key.counterexample.lines()]
     if len(failing) > _KEYS_SHOWN_MAX:

@@ -10,7 +10,7 @@ import click
 from paxoskv.check import History, KeyVerdict, Result, Verdict
 from paxoskv.check.formats import line_of_operation
 from paxoskv.check.model.model import ModelHistory
-from paxoskv.check.sentences import count_of, describe, printable, quote
+from paxoskv.check.sentences import count_of, list_witness, printable, quote
 from paxoskv.cli import make_console
 
 LINEARIZABLE: Final = 0
@@ -56,7 +56,6 @@ class Outcome:
         """The check ran to its end or its time limit."""
         warnings = [*history.warnings, *result.warnings]
         keying = history.keying
-        notation = history.notation if isinstance(history, History) else "text"
         fields = {
             "file": file,
             "verdict": result.verdict.value,
@@ -77,7 +76,7 @@ class Outcome:
             EXIT_CODES[result.verdict],
             _headline(result),
             fields,
-            findings=_findings([key for key in ranked if key.sentence], history.time_unit, notation),
+            findings=_findings([key for key in ranked if key.sentence], history),
             table=[_table_row(key) for key in ranked[:_KEYS_SHOWN_MAX]],
             statistics=_statistics(result, read_s),
             notes=[
@@ -156,11 +155,13 @@ def _key_fields(key: KeyVerdict) -> dict[str, Any]:
     return fields
 
 
-def _findings(keys: list[KeyVerdict], time_unit: str, notation: str) -> list[str]:
+def _findings(keys: list[KeyVerdict], history: History | ModelHistory) -> list[str]:
     lines = []
     for key in keys[:_KEYS_SHOWN_MAX]:
         lines.append(f"{_key_name(key)}: {key.sentence}")
-        lines += [f"    {each.number:>8}  {describe(each, time_unit, notation)}" for each in key.witness]
+        if isinstance(history, History):
+            witness = list_witness(key.witness, history.time_unit, history.notation, history.number_unit)
+            lines += [f"    {line}" for line in witness]
         if key.counterexample is not None:
             lines += [f"    {line}" for line in key.counterexample.lines()]
         lines.append("")

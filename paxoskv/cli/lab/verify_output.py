@@ -9,7 +9,7 @@ import click
 from rich.table import Table
 
 from paxoskv.check import Verdict
-from paxoskv.check.sentences import describe, quote
+from paxoskv.check.sentences import list_witness, quote
 from paxoskv.check.transactions.text import explain
 from paxoskv.cli import make_console
 from paxoskv.tools.verify.availability import SEVERAL
@@ -125,8 +125,8 @@ def _show_keys(report: KeyReport) -> None:
     wrong = [key for key in result.keys if key.sentence]
     for key in wrong[:_KEYS_SHOWN_MAX]:
         click.echo(f"{quote(key.key)}: {key.sentence}")
-        for operation in key.witness:
-            click.echo(f"    {describe(operation)}")
+        for line in list_witness(key.witness):
+            click.echo(f"    {line}")
     if len(wrong) > _KEYS_SHOWN_MAX:
         click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX} more keys, which the report shows")
 

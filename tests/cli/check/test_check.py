@@ -21,6 +21,27 @@ def test_the_exit_code_is_the_verdict(tmp_path: Path, text: str, code: int) -> N
     assert CliRunner().invoke(main, ["check", "-"], input=text).exit_code == code
 
 
+@pytest.mark.parametrize(("separator", "unit"), [("\n", "line"), (" ", "entry")])
+def test_the_proof_of_a_jepsen_history_says_what_its_numbers_count(separator: str, unit: str) -> None:
+    calls = [("write", 1), ("write", 2), ("read", 1)]
+    entries = [f":type :{type_}, :f :{f}, :value {value}" for f, value in calls for type_ in ("invoke", "ok")]
+    text = separator.join(f"{{:process 0, :time {time}, {entry}}}" for time, entry in enumerate(entries))
+    lines = CliRunner().invoke(main, ["check", "-"], input=text).stdout.splitlines()
+    assert [line.split(":")[0].strip() for line in lines[2:5]] == [f"{unit} {number}" for number in (1, 3, 5)]
+
+
+def test_the_proof_of_a_stale_read_is_listed_earliest_first_with_its_lines() -> None:
+    newer = '{"client": 3, "kind": "put", "key": "x", "value": "b", "start": 1.25, "finish": 1.5}\n'
+    assert CliRunner().invoke(main, ["check", "-"], input=PUT + FRESH + newer).stdout.splitlines()[1:5] == [
+        "    calls that prove it, earliest first:",
+        '      line 1: put "a" by client 1 (0.000 to 1.000 s) succeeded',
+        '      line 3: put "b" by client 3 (1.250 to 1.500 s) succeeded',
+        '      line 2: get by client 2 (2.000 to 3.000 s) returned "a"',
+    ]
+    [key] = json.loads(CliRunner().invoke(main, ["check", "--json", "-"], input=PUT + FRESH + newer).stdout)["keys"]
+    assert key["witness"][0]["kind"] == "get", "JSON still begins with the call that the sentence is about"
+
+
 def test_only_the_json_names_the_method_that_found_a_violation() -> None:
     [key] = json.loads(CliRunner().invoke(main, ["check", "--json", "-"], input=PUT + STALE).stdout)["keys"]
     text = CliRunner().invoke(main, ["check", "-"], input=PUT + STALE).stdout
