@@ -1,4 +1,4 @@
-"""The pytest fixtures that give a test a real, empty cluster. See docs/guides/test.md.
+"""The pytest fixtures that give a test a real, empty cluster. See docs/guides/test.md in the paxoskv source.
 
 Every pytest run loads this module, so it imports the rest of the package only when a test asks for a fixture. For the
 same reason it must load in any pytest that runs on a supported Python, which is 6.2 and later.

@@ -55,7 +55,7 @@ class Restore:
         except CallsUnsupported:
             raise BadRequest(
                 "the cluster runs release 2b23b98, which cannot load a backup; restore into a cluster of a later "
-                "release (docs/guides/upgrade.md)"
+                "release (docs/guides/upgrade.md in the paxoskv source)"
             ) from None
         try:
             expired = await self._send_entries(kv, run, resumed_at)

@@ -335,7 +335,7 @@ def render(
 ) -> str:
     """Return the text of a cluster.toml. Each node is (id, client address, peer address, data directory)."""
     lines = [
-        "# A paxoskv cluster. Every node reads the same file; see docs/reference/configuration.md.",
+        "# Every node of the cluster reads this file. See docs/reference/configuration.md in the paxoskv source.",
         f'cluster = "{cluster}"  # nodes of another cluster are refused',
         f'mode = "{mode}"',
         "epoch = 1",

@@ -13,8 +13,9 @@ from paxoskv.storage.database.schema import PAGE_BYTES
 
 RESTORE_OR_REPLACE = (
     "Restore the intact data directory (an older copy is unsafe: it lacks recent votes). Otherwise keep this node "
-    "stopped and replace it (docs/guides/scale.md); the cluster stays available while a majority is up. "
-    "If no majority is left, use `paxoskv salvage --skip-damaged` (docs/guides/recover.md)."
+    "stopped and replace it (docs/guides/scale.md in the paxoskv source); the cluster stays available while a "
+    "majority is up. If no majority is left, use `paxoskv salvage --skip-damaged` "
+    "(docs/guides/recover.md in the paxoskv source)."
 )
 
 
@@ -43,7 +44,7 @@ def read_failed(path: Path, cause: object) -> ReadFailed:
     """Return the error for an I/O error."""
     return ReadFailed(
         f"{path} cannot be used ({cause}). Check the disk and the system log, and start again. "
-        "If the error persists, replace this node (docs/guides/scale.md)."
+        "If the error persists, replace this node (docs/guides/scale.md in the paxoskv source)."
     )
 
 

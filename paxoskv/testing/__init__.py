@@ -1,4 +1,4 @@
-"""Test an application against a real cluster, or in the simulator. See docs/guides/test.md.
+"""Test an application against a real cluster, or in the simulator. See docs/guides/test.md in the paxoskv source.
 
 The pytest fixtures are in `paxoskv.pytest_plugin`.
 """

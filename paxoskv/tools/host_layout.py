@@ -197,7 +197,7 @@ def _moved(table: Table, host: str, zone: str) -> Table:
         elif address and not (name.startswith("listen_") and address.host in _LOCAL_HOSTS):
             raise ValueError(
                 f"node {table['id']} has a second address, {address}, whose counterpart on {host} is unknown; edit the "
-                "file by hand, as described in docs/reference/replacement.md"
+                "file by hand, as described in docs/reference/replacement.md in the paxoskv source"
             )
     return moved
 

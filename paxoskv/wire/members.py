@@ -21,7 +21,7 @@ ROUTING_IS_OFF: Final = (
 APPLY_IS_OFF: Final = (
     f"a file cannot be applied until the feature {features.TAKE_OVER} is on; upgrade all nodes and start them all. "
     "If a node is lost, start its successor with `paxoskv serve --join ADDRESS --replace ID` instead "
-    "(docs/reference/replacement.md)"
+    "(docs/reference/replacement.md in the paxoskv source)"
 )
 
 _ZONE: Final = r"\A[\w.:/-]{0,64}\Z"

@@ -49,7 +49,7 @@ STARTS_MAX: Final = 32
 _HEADER_BYTES: Final = 128
 _REASON_CHARACTERS_MAX: Final = 500
 _NOT_A_PEER: Final = "expected a peer's HELLO"
-_UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.md)"
+_UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.md in the paxoskv source)"
 
 _Name = Annotated[str, Meta(max_length=64)]
 _NodeId = Annotated[int, Meta(gt=0, lt=256)]

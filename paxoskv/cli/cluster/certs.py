@@ -131,7 +131,7 @@ def certs(
     if not authority.is_new and authority.expires_at < datetime.now(UTC) + lifetime:
         warn(
             f"the CA expires on {authority.expires_at:%Y-%m-%d}, and its certificates stop working then; replace it "
-            "before that, as described in docs/guides/secure.md"
+            "before that, as described in docs/guides/secure.md in the paxoskv source"
         )
     if as_json:
         details = [

@@ -141,13 +141,15 @@ def create(
         cache_mib = memory and host_layout.divide_memory(memory, nodes_per_host, mode)
         tables = host_layout.lay_out(names, HostPlan(nodes_per_host, base_port, data, cache_mib, tls))
         document = tomlkit.document()
-        document.add(tomlkit.comment("Every node reads this file. See docs/reference/configuration.md."))
+        document.add(
+            tomlkit.comment("Every node reads this file. See docs/reference/configuration.md in the paxoskv source.")
+        )
         document.update({"cluster": name, "mode": mode, "epoch": 1} | ({"replicas": replicas} if replicas else {}))
         document["nodes"] = tables
         if os.path.lexists(out):
             raise ValueError(
                 f"{out} exists, and a new file describes a new, empty cluster; give another --out for that, or see "
-                "docs/guides/hosts.md to add hosts or nodes to this one"
+                "docs/guides/hosts.md in the paxoskv source to add hosts or nodes to this one"
             )
         written = _save(document, out)
     if (copies := replicas or len(names)) < _REPLICAS_DEFAULT:

@@ -15,7 +15,9 @@ from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle.file_entry import table_of
 from paxoskv.server.lifecycle.paths import expand_path
 
-_DATA_REMEDY: Final = 'to use the file\'s directory, follow "Use another volume" in docs/guides/deploy.md'
+_DATA_REMEDY: Final = (
+    'to use the file\'s directory, follow "Use another volume" (docs/guides/deploy.md in the paxoskv source)'
+)
 _REMEDY: Final = "to use the file's value, give the variable an empty one (under systemd, in /etc/paxoskv/paxoskv.env)"
 
 

@@ -149,7 +149,8 @@ class NodeTls:
             self._log.warning(
                 f"listening beyond loopback without {' or '.join(missing)}",
                 addresses=",".join(exposed),
-                effect="anyone who can reach this node can read and change all data; see docs/guides/secure.md",
+                effect="anyone who can reach this node can read and change all data; "
+                "see docs/guides/secure.md in the paxoskv source",
             )
 
 

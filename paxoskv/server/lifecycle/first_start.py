@@ -55,10 +55,14 @@ def _check_for_old_data(file: ClusterConfig, own: NodeConfig, may_rejoin: bool) 
         if ports != _ports_on_host(previous, saved.node) and (is_own or not is_edit):
             remedy = (
                 f"{file.path} has another number of nodes per host, and does not continue that cluster. Edit the "
-                'previous file and raise its epoch, as in "Add nodes to each host" in docs/guides/hosts.md.'
+                'previous file and raise its epoch, as in "Add nodes to each host" '
+                "(docs/guides/hosts.md in the paxoskv source)."
             )
         elif is_own and state_directory and not may_rejoin:
-            remedy = 'Give the node that directory, or move it; see "Use another volume" in docs/guides/deploy.md.'
+            remedy = (
+                'Give the node that directory, or move it; see "Use another volume" '
+                "(docs/guides/deploy.md in the paxoskv source)."
+            )
         else:
             continue
         raise refusal(

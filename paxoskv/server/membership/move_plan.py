@@ -253,7 +253,8 @@ def explain_late_abort(joint: ClusterMap, available: Collection[int]) -> str:
     down = named([node for node in new if node not in available])
     return (
         f"the abort is undecided, because the move may already have finished on unreachable nodes ({down}); if "
-        "another attempt fails too, restart those nodes or, if they are lost, salvage the rest (docs/guides/recover.md)"
+        "another attempt fails too, restart those nodes or, if they are lost, salvage the rest "
+        "(docs/guides/recover.md in the paxoskv source)"
     )
 
 

@@ -51,7 +51,8 @@ KINDS: Final = {
         CRITICAL,
         "Some or all keys are unavailable",
         "Start or reconnect the missing nodes. If their disks are lost, or their logs report damage or lost votes, "
-        "keep all data directories and use `paxoskv salvage` (docs/guides/recover.md) or a backup.",
+        "keep all data directories and use `paxoskv salvage` "
+        "(docs/guides/recover.md in the paxoskv source) or a backup.",
     ),
     "no-leader": Kind(
         CRITICAL,
@@ -146,7 +147,7 @@ KINDS: Final = {
         WARNING,
         "The node has been told to stop, and serves until that costs no quorum",
         "Start or repair the other nodes, or let them catch up. The node's log says what it waits for. On Kubernetes, "
-        "see docs/guides/kubernetes.md.",
+        "see docs/guides/kubernetes.md in the paxoskv source.",
         is_notice=True,
     ),
     "certificate-rejected": Kind(
@@ -186,7 +187,7 @@ KINDS: Final = {
         WARNING,
         "Fewer node ids remain than there are members. Each added or replaced node needs a new id",
         "Move to a new cluster while all nodes work: stop the writers, run `paxoskv backup`, and restore the file "
-        "there, with any users (docs/guides/backup.md).",
+        "there, with any users (docs/guides/backup.md in the paxoskv source).",
         is_notice=True,
     ),
     "preferred-node-saturated": Kind(

@@ -124,7 +124,10 @@ def check_stop(view: View, nodes: Collection[int], must_return: bool = True) -> 
     elif spare >= 0:
         summary = f"safe to stop {stopped}: the cluster then {_describe_margin(after, working - indirect, spare)}"
     elif outdated:
-        summary = f"not safe to stop {stopped}: votes were lost on {name_nodes(outdated)} (docs/guides/recover.md)"
+        summary = (
+            f"not safe to stop {stopped}: votes were lost on {name_nodes(outdated)} "
+            "(docs/guides/recover.md in the paxoskv source)"
+        )
     elif _spare_with_links(after, working) >= 0:
         summary = f"not safe to stop {stopped}: the cluster would need {name_nodes(indirect)}, which did not answer"
     elif lagging and _spare_with_links(_without_lag(after), working | lagging) >= 0:

@@ -310,7 +310,7 @@ class Peers:
         node, now = hello.node, self._context.now()
         reason = (
             f"node {node} is started twice: its process of incarnation {self.incarnation_of(node)} "
-            "still sends heartbeats. See docs/guides/troubleshoot.md"
+            "still sends heartbeats. See docs/guides/troubleshoot.md in the paxoskv source"
         )
         since = self._waiting_since.get(node, {}).get(hello.process_nonce, now)
         heard_at = self.heard_at(node)
@@ -338,7 +338,7 @@ class Peers:
             raise ProtocolError(
                 f"node {self._context.id} is started twice: node {hello.node} has met it as incarnation "
                 f"{seen.incarnation}, while the one of incarnation {self._storage.incarnation} still runs. See "
-                "docs/guides/troubleshoot.md"
+                "docs/guides/troubleshoot.md in the paxoskv source"
             )
 
     def _examine_own_disk(self, witness: peer.PeerHello) -> None:

@@ -131,7 +131,7 @@ class PeerRegistry:
             raise peer.IdTaken(
                 f"node {number} has a different disk from the one this cluster knows (storage {hello.storage_uuid}, "
                 f"not {known}). A node that lost its disk would break its promises: restore the old disk, or replace "
-                "it with a node that has a new id (docs/guides/scale.md)"
+                "it with a node that has a new id (docs/guides/scale.md in the paxoskv source)"
             )
         seen = self.sightings.get(number)
         if seen is None or hello.process_nonce == seen.nonce:
@@ -143,19 +143,20 @@ class PeerRegistry:
             self.sightings[number] = replace(seen, has_displaced=True)
             raise peer.WrongDisk(
                 f"node {number} is started twice: another process connected as incarnation {seen.incarnation} "
-                f"while the one of incarnation {hello.incarnation} still runs. See docs/guides/troubleshoot.md"
+                f"while the one of incarnation {hello.incarnation} still runs. "
+                "See docs/guides/troubleshoot.md in the paxoskv source"
             )
         if loss := self._find_loss(hello, replace(seen, is_running=is_known_running)):
             raise peer.WrongDisk(
                 f"node {number} has lost votes: {loss}. It was restored from a copy or has lost durable writes. "
-                "Replace it with a node that has a new id (docs/guides/scale.md), or if a majority has lost votes, "
-                "see docs/guides/recover.md"
+                "Replace it with a node that has a new id (docs/guides/scale.md in the paxoskv source), or if a "
+                "majority has lost votes, see docs/guides/recover.md in the paxoskv source"
             )
         if rival and (hello.incarnation <= seen.incarnation or seen.commits > seen.start_commits):
             raise peer.WrongDisk(
                 f"node {number} has already connected as incarnation {seen.incarnation}, and claims "
                 f"{hello.incarnation} now: either it is started twice, or its disk was restored from a copy. See "
-                "docs/guides/troubleshoot.md"
+                "docs/guides/troubleshoot.md in the paxoskv source"
             )
 
     def _find_loss(self, hello: peer.PeerHello, seen: peer.Sighting) -> str:

@@ -106,7 +106,8 @@ def prepare(
     check_settings(found, nodes, base_port, mode, replicas, election_s)
     if secure and not all(node.tls_dir for node in found.nodes.values()):
         raise ConfigurationError(
-            f"{folder} holds a cluster without TLS; see docs/guides/secure.md, or use another --dir"
+            f"{folder} holds a cluster without TLS; use another --dir, or see "
+            "docs/guides/secure.md in the paxoskv source"
         )
     found = _without_departed(found)
     missing = _without_data(found)
@@ -245,7 +246,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
         written.unlink()
         raise ConfigurationError(
             f"{path} cannot be edited automatically; increment its epoch, and give {named} another id and "
-            "data directory (docs/guides/scale.md)"
+            "data directory (docs/guides/scale.md in the paxoskv source)"
         )
     written.rename(path)
     # The file must be durable before any node stores the new file epoch and starts rejecting the old one.

@@ -65,7 +65,7 @@ class Authority:
         except chain.PARSE_ERRORS:
             raise ConfigurationError(
                 f"the name of the CA {certificate_path} has an unsupported encoding, such as T61String; issue the "
-                "certificates with the CA's own tools, as described in docs/guides/secure.md"
+                "certificates with the CA's own tools, as described in docs/guides/secure.md in the paxoskv source"
             ) from None
         trusted = chain.parse(self._trusted)
         self.has_root = chain.has_root(self._certificate, trusted)
@@ -74,7 +74,7 @@ class Authority:
         if self.expires_at < datetime.now(UTC):
             raise ConfigurationError(
                 f"the CA {certificate_path} expired on {self.expires_at:%Y-%m-%d}; create a new one in another "
-                "directory with --dir, and see docs/guides/secure.md"
+                "directory with --dir, and see docs/guides/secure.md in the paxoskv source"
             )
 
     def issue(
