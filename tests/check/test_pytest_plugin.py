@@ -192,7 +192,7 @@ def test_the_message_lists_only_the_first_failing_keys(tmp_path: Path) -> None:
     with pytest.raises(NotLinearizable) as caught:
         assert_linearizable(recorder, tmp_path)
     lines = str(caught.value).splitlines()
-    assert len(lines) == 1 + 2 * 20 + 2
+    assert len(lines) == 1 + 3 * 20 + 2
     assert lines[-2] == "and 280 more keys"
 
 
