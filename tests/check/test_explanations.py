@@ -25,7 +25,7 @@ def test_a_read_that_orders_overlapping_writes_is_shown_with_its_value():
         (7, 8, "get", {"result": "old"}),
     ) == (
         'Client read "old", which "new" had already overwritten: before the read began, put "new" succeeded. '
-        'The latter is newer: put "old" succeeded before get began, and that call saw "new".'
+        'The order of the two values is known: put "old" succeeded before get began, and that call saw "new".'
     )
 
 
@@ -90,14 +90,14 @@ def test_the_stale_read_is_blamed_although_a_correct_read_follows_it():
         (7, 8, "get", {"result": "new"}),
     ) == (
         'Client read "old", which "new" had already overwritten: before the read began, put "new" succeeded. '
-        'The latter is newer: put "old" succeeded before it began.'
+        'The order of the two values is known: put "old" succeeded before put "new" began.'
     )
 
 
 def test_writes_that_do_not_overlap_need_no_read():
     assert explain(
         (1, 2, "put", {"value": "old"}), (3, 4, "put", {"value": "new"}), (5, 6, "get", {"result": "old"})
-    ).endswith('The latter is newer: put "old" succeeded before it began.')
+    ).endswith('The order of the two values is known: put "old" succeeded before put "new" began.')
 
 
 def test_a_read_that_shows_a_replacement_is_followed_by_its_writer():

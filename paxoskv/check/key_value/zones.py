@@ -412,8 +412,7 @@ class Zones:
             older = min(members[0], key=finishes.__getitem__)
             then = newer if finishes[older] < starts[newer] else max(members[1], key=starts.__getitem__)
             witness += [older, then]
-            successor = "it" if then == newer else fmt.identify(then)
-            text += f". The latter is newer: {fmt.describe(older)} before {successor} began"
+            text += f". The order of the two values is known: {fmt.describe(older)} before {fmt.identify(then)} began"
             if then in self._readers:
                 # A read stands for the write of its value, which may overlap `older`.
                 seen = self._value_of(then)
