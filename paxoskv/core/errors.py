@@ -177,8 +177,7 @@ class OutcomeUnknown(PaxosKVError):
 class ValueUnavailable(OutcomeUnknown):
     """A resent write took effect exactly once, but its result was too large to be kept for the resend.
 
-    The limit is 64 bytes for a value, and 2 KiB for all results of a transaction. A busy key may keep only the latest
-    16 KiB of transactions' results. Do not repeat the write.
+    Do not repeat the write. "Stored results", on the manual's page of limits, says which results are kept.
     """
 
     code, status = "value-unavailable", 33

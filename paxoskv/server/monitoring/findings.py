@@ -186,7 +186,7 @@ KINDS: Final = {
     "node-ids-low": Kind(
         WARNING,
         "Fewer node ids remain than there are members. Each added or replaced node needs a new id",
-        "Move to a new cluster while all nodes work: stop the writers, run `paxoskv backup`, and restore the file "
+        "Switch to a new cluster while all nodes work: stop the writers, run `paxoskv backup`, and restore the file "
         "there, with any users (docs/guides/backup.md in the paxoskv source).",
         is_notice=True,
     ),
@@ -206,9 +206,9 @@ KINDS: Final = {
     "replicas-share-host": Kind(
         WARNING,
         "One host has so many replicas of some keys that its failure would make them unavailable",
-        "With fewer than three hosts, first move a node to a new one: `paxoskv serve --join ... --replace ID --zone "
-        "NEW`. Otherwise give each host's nodes a `zone` of their own in cluster.toml, increment its `epoch`, and run "
-        "`paxoskv member apply`.",
+        "With fewer than three hosts, first replace a node on a new host: `paxoskv serve --join ... --replace ID "
+        "--zone NEW`. Otherwise give each host's nodes a `zone` of their own in cluster.toml, increment its `epoch`, "
+        "and run `paxoskv member apply`.",
         is_notice=True,
     ),
     "replicas-share-zone": Kind(

@@ -1,7 +1,7 @@
 // Captions: a sentence that describes a group of events, and a note that explains the protocol rule.
 
 const NOTES = {
-  Prepare: "Ballots order the proposers of a key: ballot 3.2 is round 3 of node 2. A higher ballot preempts a lower one.",
+  Prepare: "Ballots order the proposers of a key: ballot 3.2 is counter 3 of node 2. A higher ballot preempts a lower one.",
   Promised: "An acceptor promises to reject all lower ballots. It replies only after the promise is durable.",
   Accept: "A proposer with promises from a majority may propose a value. It must build on the newest value that any of them has accepted.",
   TakeOver: "A take-over is Prepare and Accept in one request: only its sender has promised so far. An acceptor grants it if it can promise the ballot and has no vote newer than the sender's.",
