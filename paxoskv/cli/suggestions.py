@@ -30,6 +30,7 @@ _OTHER_NAMES: Final = {
     "create": ("init", "new"),
 }
 
+_NEGATIONS: Final = ("no-", "in", "un")
 _SCAN: Final = "To read the keys with a prefix, use `paxoskv scan PREFIX`."
 _IF_ABSENT: Final = "To set a key only if it is absent, use `paxoskv put KEY VALUE --if-version 0`."
 _WITH_TTL: Final = "To set a key that expires, use `paxoskv put KEY VALUE --ttl 30s`."
@@ -44,6 +45,7 @@ _ADVICE: Final = {
     **dict.fromkeys(("decr", "decrby"), "To subtract, give a negative amount: `paxoskv incr KEY -1`."),
     **dict.fromkeys(("pexpire", "expireat"), "`paxoskv expire KEY TIME` takes a duration, such as 500ms or 30s."),
     "pttl": "`paxoskv ttl KEY` prints the time to live in seconds.",
+    "unexpire": "To remove a time to live, use `paxoskv persist KEY`.",
     "hget": "paxoskv has no hashes.",
     "unlock": "`paxoskv lock` releases its lock when its command ends.",
     "unwatch": "`paxoskv watch` runs until it is interrupted.",
@@ -88,6 +90,8 @@ def find_names(context: click.Context, typed: str) -> list[str]:
 
 def _is_misspelling(typed: str, name: str) -> bool:
     """Whether `typed` is `name` cut short, with one wrong letter, with its letters swapped, or otherwise close."""
+    if any(typed == negation + name or name == negation + typed for negation in _NEGATIONS):
+        return False
     if len(typed) >= _ABBREVIATION_MIN and (name.startswith(typed) or name.endswith(f"-{typed}")):
         return True
     if len(typed) == len(name) and (sum(map(str.__ne__, typed, name)) == 1 or sorted(typed) == sorted(name)):

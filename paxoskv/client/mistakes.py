@@ -1,11 +1,13 @@
 """Tells an application about mistakes that would otherwise be silent or obscure."""
 
 import logging
+import sys
 import warnings
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 
 ResultT = TypeVar("ResultT", bound=type[tuple[Any, ...]])
 
+_VALUE_TYPES: Final = (str, bytes, int)
 _log: Final = logging.getLogger("paxoskv")
 
 
@@ -30,7 +32,7 @@ def warns_if_compared_with_value(result: ResultT) -> ResultT:
         compare = getattr(tuple, method)
 
         def compare_and_warn(self: tuple[Any, ...], other: object) -> Any:
-            if isinstance(other, str | bytes | int):
+            if isinstance(other, _VALUE_TYPES):
                 message = f"{name} is a tuple, and never equals {type(other).__name__}; compare its `.{field}` instead"
                 warnings.warn(message, RuntimeWarning, stacklevel=2)
             return compare(self, other)
@@ -42,19 +44,32 @@ def warns_if_compared_with_value(result: ResultT) -> ResultT:
     return result
 
 
+class _NeedsAsyncWith(TypeError, AttributeError):
+    """A plain `with` raises a TypeError. As an AttributeError, this also tells `hasattr` that the method is absent."""
+
+
+class _MissingMethod:
+    """Explains its own absence when it is looked up."""
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        raise _NeedsAsyncWith(
+            f"this {owner.__name__} is for asyncio: use `async with`, or get a blocking client from "
+            "`paxoskv.sync.connect()`"
+        )
+
+
 class AsyncOnly:
-    """An asynchronous context manager that explains why a plain `with` fails."""
+    """An asynchronous context manager that explains why a plain `with` fails.
+
+    It has only the method that Python looks up first. With both, it would count as an `AbstractContextManager`, and
+    libraries that accept either kind of context manager would choose the plain `with`.
+    """
 
     if not TYPE_CHECKING:  # Type checkers should still reject the `with`.
-
-        def __enter__(self) -> NoReturn:
-            raise TypeError(
-                f"this {type(self).__name__} is for asyncio: use `async with`, or get a blocking client from "
-                "`paxoskv.sync.connect()`"
-            )
-
-        def __exit__(self, *details: object) -> None:
-            """Python looks this up before it calls `__enter__`."""
+        if sys.version_info >= (3, 14):
+            __exit__ = _MissingMethod()
+        else:
+            __enter__ = _MissingMethod()
 
 
 class Unpicklable:

@@ -85,6 +85,9 @@ def test_advice_names_existing_commands_and_options():
         ("put a b --prefix", []),
         ("delete a --from-key", []),
         ("status --cluster", []),
+        ("cluster --insecure", []),
+        ("serve --no-rejoin", []),
+        ("serve --scripts", []),
     ],
 )
 def test_an_unknown_option_suggests_only_what_it_may_stand_for(typed, meant):

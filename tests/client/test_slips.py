@@ -1,6 +1,7 @@
 """Mistakes and surroundings that need real threads or clocks. tests/sim/system/test_slips.py has the others."""
 
 import asyncio
+import contextlib
 import copy
 import logging
 import pickle
@@ -69,6 +70,8 @@ async def test_a_plain_with_on_an_asyncio_object_names_both_remedies():
     kv = paxoskv.connect("127.0.0.1:1")
     view = kv.view("v/")
     for each in (kv, kv.lock("l"), kv.semaphore("s", 2), kv.lease(), kv.watch("w"), view.lease(), view.watch("w")):
+        assert not isinstance(each, contextlib.AbstractContextManager), "a library would choose the plain `with`"
+        assert not any(hasattr(holder, name) for holder in (each, type(each)) for name in ("__enter__", "__exit__"))
         with pytest.raises(TypeError, match=r"`async with`.*`paxoskv\.sync\.connect"), each:
             pass
     await kv.close()

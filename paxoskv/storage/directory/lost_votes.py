@@ -22,14 +22,14 @@ _FILE_MODE: Final = 0o600
 _EVIDENCE_BYTES_MAX: Final = 1000
 _REMEDY: Final = (
     "It was probably restored from an image or a copy, and no node may run on it again. If this node's latest "
-    "directory still exists, put that back. Otherwise, while a majority of the nodes is intact, replace this node with "
-    "`paxoskv serve --join ADDRESS --replace ID` and an empty directory "
-    "(docs/reference/replacement.md in the paxoskv source). If a majority has lost votes, stop all nodes, keep all "
+    "directory still exists, put that back. Otherwise, while a majority of every key's replicas is intact, replace "
+    "this node with `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
+    "(docs/reference/replacement.md in the paxoskv source). If too few replicas are intact, stop all nodes, keep all "
     "directories, and use `paxoskv salvage` (docs/guides/recover.md in the paxoskv source)."
 )
 _DAMAGE_REMEDY: Final = (
-    "No node may run on it again. Check the disk. While a majority of the nodes is intact, replace this node: start it "
-    "with `--rejoin`, or use `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
+    "No node may run on it again. Check the disk. While a majority of every key's replicas is intact, replace this "
+    "node: start it with `--rejoin`, or use `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
     "(docs/reference/replacement.md in the paxoskv source). Otherwise stop all nodes, keep all directories, and use "
     "`paxoskv salvage --skip-damaged` (docs/guides/recover.md in the paxoskv source)."
 )
