@@ -25,8 +25,8 @@ RAFT_IS_NOT_SHARDED = (
     "Raft mode replicates one log to every node, so it cannot shard keys; leave replicas unset, or use Paxos mode"
 )
 PAXOS_HAS_NO_ELECTIONS = "Paxos mode has no elections; leave the election timeout unset, or use Raft mode"
-ELECTION_S_MIN = 0.02
-"""A shorter timeout would leave too little time for the disk syncs of an election."""
+ELECTION_S_MIN = 0.05
+"""A shorter timeout would leave little time for an election's disk syncs, and end before a default heartbeat."""
 ELECTION_S_MAX = 2.0
 """A longer timeout would mislead: a node soon closes a silent connection to its leader, which starts an election."""
 
@@ -167,7 +167,7 @@ class Options:
         if self.lease_reads and cluster.election_s is not None:
             raise ConfigurationError(
                 f"--lease-reads could serve stale reads with the 'election_timeout' in {cluster.path}; leave out "
-                "--lease-reads on every node, or remove the setting and start the node with --config"
+                "--lease-reads on every node, or first restart every node with a --config file that lacks the setting"
             )
 
     @property

@@ -326,7 +326,7 @@ def test_the_election_timeout_is_a_duration(tmp_path, setting, seconds):
     assert config.load(written(tmp_path, text)).election_s == seconds
 
 
-@pytest.mark.parametrize("setting", ["400", '"19ms"', "0", "-1", "nan", "inf", '"soon"', "true", "[1]"])
+@pytest.mark.parametrize("setting", ["400", '"49ms"', "0", "-1", "nan", "inf", '"soon"', "true", "[1]"])
 def test_an_unusable_election_timeout_is_refused(tmp_path, setting):
     message = refusal(tmp_path, f'cluster = "c"\nmode = "raft"\nelection_timeout = {setting}\n{ONE}')
     assert "'election_timeout'" in message

@@ -25,7 +25,7 @@ async def find_leader(kv):
     return leader["node"], leader["raft"]["term"]
 
 
-@pytest.mark.parametrize(("setting", "timeout_s"), [("20ms", 0.02), (0.1, 0.1), (None, 0.4), ("2s", 2)])
+@pytest.mark.parametrize(("setting", "timeout_s"), [("50ms", 0.05), (0.1, 0.1), (None, 0.4), ("2s", 2)])
 def test_the_timeout_sets_the_outage_after_a_freeze_and_causes_no_election_before(setting, timeout_s):
     async def script(stage, _):
         await start_with(stage, *[setting] * 3)
@@ -44,7 +44,7 @@ def test_the_timeout_sets_the_outage_after_a_freeze_and_causes_no_election_befor
 
 def test_nodes_with_different_timeouts_lose_no_write():
     async def script(stage, _):
-        await start_with(stage, "20ms", None, "2s")
+        await start_with(stage, "50ms", None, "2s")
         async with stage.connect() as kv:
             for count in range(1, 7):
                 with stage.paused(count % 3 + 1):
