@@ -88,7 +88,7 @@ KINDS: Final = {
         CRITICAL,
         "Paxos replicas have different contents for one version of a key, and the node's is not that of a majority",
         "Write the correct values of the keys in the log event `replicas differ` again. If only one node is named, a "
-        "majority has outvoted it: keep its directory, and replace it.",
+        "majority has outvoted it: keep that node's data directory, and replace the node.",
     ),
     "disk-full": Kind(
         CRITICAL, "The disk is full, so the node does not vote, or soon will not", "Free space or grow the volume."
