@@ -29,6 +29,21 @@ class Size(click.ParamType[int]):
         return size
 
 
+class ElectionTimeout(click.ParamType[float]):
+    """A duration that cluster.toml accepts as `election_timeout`."""
+
+    name = "duration"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        # Client commands use this module too, and must not pay for importing the server.
+        from paxoskv.server.config import parse_election_timeout
+
+        try:
+            return parse_election_timeout(str(value), "the timeout")
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
 class Keyword(click.Choice[str]):
     """One of a fixed set of words, ignoring case and surrounding whitespace."""
 

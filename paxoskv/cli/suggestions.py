@@ -15,7 +15,7 @@ _OTHER_NAMES: Final = {
     "swap": ("getset",),
     "txn": ("multi", "mget", "mset", "transaction"),
     "status": ("info", "endpoint"),
-    "health": ("ping",),
+    "health": ("ping", "endpoint"),
     "backup": ("snapshot", "save"),
     "compact": ("defrag",),
     "serve": ("start", "run"),

@@ -650,6 +650,7 @@ class RaftEngine:
                 "role": election.role,
                 "term": election.term,
                 "leader": election.leader,
+                "election_timeout_s": self.context.timing.election_s,
                 "commit_index": self.log.committed,
                 "applied_index": self.machine.applied,
                 "durable_index": self.journal.durable_index,

@@ -25,9 +25,9 @@ RAFT_IS_NOT_SHARDED = (
     "Raft mode replicates one log to every node, so it cannot shard keys; leave replicas unset, or use Paxos mode"
 )
 PAXOS_HAS_NO_ELECTIONS = "Paxos mode has no elections; leave the election timeout unset, or use Raft mode"
-ELECTION_S_MIN = 0.05
+_ELECTION_S_MIN = 0.05
 """A shorter timeout would leave little time for an election's disk syncs, and end before a default heartbeat."""
-ELECTION_S_MAX = 2.0
+_ELECTION_S_MAX = 2.0
 """A longer timeout would mislead: a node soon closes a silent connection to its leader, which starts an election."""
 
 
@@ -207,7 +207,7 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
         raise ValueError(RAFT_IS_NOT_SHARDED)
     if mode != "raft" and table.election_timeout is not None:
         raise ValueError(PAXOS_HAS_NO_ELECTIONS)
-    election_s = None if table.election_timeout is None else _election_s(table.election_timeout)
+    election_s = None if table.election_timeout is None else parse_election_timeout(table.election_timeout)
     sizes = convert_table(table.limits, LimitsTable, "[limits]")
     limits = Limits(
         _size("'key_bytes_max' in [limits]", sizes.key_bytes_max, 1, KEY_BYTES_CEILING),
@@ -224,12 +224,13 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
     )
 
 
-def _election_s(value: float | str) -> float:
+def parse_election_timeout(value: float | str, name: str = "'election_timeout'") -> float:
+    """Return the seconds of the setting or option `name`. Raises ValueError."""
     seconds = parse_duration(value) if isinstance(value, str) else value
-    if seconds is None or not ELECTION_S_MIN <= seconds <= ELECTION_S_MAX:
+    if seconds is None or not _ELECTION_S_MIN <= seconds <= _ELECTION_S_MAX:
         raise ValueError(
-            f"'election_timeout' is {value!r}; it must be a duration from {ELECTION_S_MIN * 1000:g}ms to "
-            f'{ELECTION_S_MAX:g}s, such as "100ms"; a number without a unit means seconds'
+            f"{name} is {value!r}; it must be a duration from {_ELECTION_S_MIN * 1000:g}ms to "
+            f'{_ELECTION_S_MAX:g}s, such as "100ms"; a number without a unit means seconds'
         )
     return seconds
 

@@ -99,6 +99,8 @@ def _explain_table(table: dict[str, Any], schema: type[Struct], where: str) -> s
     """Describe the first invalid setting in TOML's terms; msgspec's messages speak of objects and JSON paths."""
     known = sorted(schema.__struct_fields__)
     if unknown := [name for name in table if name not in known]:
+        if unknown[0] in FileTable.__struct_fields__:
+            return f"{where} has the setting {unknown[0]!r}, which belongs at the top of the file, before any table"
         return f"{where} has an unknown setting {unknown[0]!r}; it takes {', '.join(known)}"
     for field in msgspec.structs.fields(schema):
         name = field.name

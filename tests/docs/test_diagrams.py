@@ -135,7 +135,7 @@ def draw_shards():
             notes = ["preferred"] if node == preferred[each.nodes] else []
             y = 200 + 56 * zones.index(members[node - 1].zone)
             drawing.box(x + 20, y, 120, 40, f"node {node}", *notes, style=style)
-    drawing.label(320, 384, "The key is stored on the three outlined nodes, one in each zone.")
+    drawing.label(320, 384, "The key is stored on the three nodes of its shard, one in each zone.")
     return drawing
 
 

@@ -121,6 +121,15 @@ def test_systemd_restarts_a_killed_node(machine):
     assert wait_for_reply("GET", "greeting") == b"hello"
 
 
+def test_the_guides_command_for_sigint_stops_the_node_until_it_is_started(machine):
+    command = "systemctl kill --kill-whom=main --signal=SIGINT paxoskv"
+    assert f"`{command}`" in read_page(GUIDE)
+    machine.run(command)
+    wait_for(lambda: show(machine, "paxoskv", "ActiveState", "ExecMainStatus") == ("inactive", "0"))
+    machine.run("systemctl start paxoskv")
+    assert wait_for_reply("GET", "greeting") == b"hello"
+
+
 def test_the_node_moves_to_another_volume_only_with_its_data(machine):
     assert "overrides" not in machine.run(WARNINGS)
     machine.run("sed -i 's|/var/lib/paxoskv|/mnt/ssd/paxoskv|' /etc/paxoskv/cluster.toml && systemctl restart paxoskv")

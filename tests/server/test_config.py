@@ -342,3 +342,7 @@ def test_lease_reads_are_refused_with_an_election_timeout(tmp_path):
     path = written(tmp_path, f'cluster = "c"\nmode = "raft"\nelection_timeout = 1\n{ONE}')
     with pytest.raises(ConfigurationError, match="stale reads"):
         MODES["raft"].build(config.load(path), 1, config.Options(lease_reads=True), None)
+
+
+def test_a_setting_that_was_appended_to_the_file_is_told_where_it_belongs(tmp_path):
+    assert "top of the file" in refusal(tmp_path, f'cluster = "c"\nmode = "raft"\n{ONE}\nelection_timeout = 1\n')

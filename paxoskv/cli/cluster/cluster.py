@@ -13,8 +13,8 @@ from types import FrameType
 
 import click
 
-from paxoskv.cli import Seconds, format_command, json_option
-from paxoskv.cli.params import Keyword, Size, UserPath
+from paxoskv.cli import format_command, json_option
+from paxoskv.cli.params import ElectionTimeout, Keyword, Size, UserPath
 from paxoskv.cli.streams import discard_blocked_output, warn
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
@@ -63,9 +63,10 @@ _CREDENTIALS = ("PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD")
 )
 @click.option(
     "--election-timeout",
-    type=Seconds(config.ELECTION_S_MIN, config.ELECTION_S_MAX),
+    type=ElectionTimeout(),
     envvar="PAXOSKV_ELECTION_TIMEOUT",
-    help="Raft only: elect another leader after one to two times this much silence.  [default: 400ms, or from DIR]",
+    help="Raft only: elect another leader after one to two times this much silence, from 50ms to 2s.  "
+    "[default: 400ms, or from DIR]",
 )
 @click.option(
     "--replace",

@@ -189,10 +189,12 @@ def check_settings(
         )
     if election_s is not None and found.mode != "raft":
         raise ConfigurationError(config.PAXOS_HAS_NO_ELECTIONS)
-    if election_s is not None and not math.isclose(election_s, found.election_s or Timing().election_s):
+    present_s = found.election_s or Timing().election_s
+    if election_s is not None and not math.isclose(election_s, present_s):
+        edit = "change the setting to" if found.election_s else "add this as the first line:"
         raise ConfigurationError(
-            f"{folder} holds a cluster with another election timeout; to change the timeout, put "
-            f'election_timeout = "{election_s * 1000:g}ms" at the top of {found.path}'
+            f"{folder} holds a cluster with an election timeout of {present_s * 1000:g} ms; in {found.path}, {edit} "
+            f'election_timeout = "{election_s * 1000:g}ms"'
         )
 
 

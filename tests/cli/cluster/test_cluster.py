@@ -373,5 +373,5 @@ def test_the_election_timeout_is_written_to_a_new_raft_cluster_and_must_match_la
     assert prepare(tmp_path, None, None, "raft", election_s=0.07).election_s == pytest.approx(0.07)
     for given in (None, 0.07):
         assert prepare(tmp_path, None, None, None, election_s=given).election_s == pytest.approx(0.07)
-    with pytest.raises(ConfigurationError, match='election_timeout = "400ms"'):
+    with pytest.raises(ConfigurationError, match=r'of 70 ms.*change the setting to election_timeout = "400ms"'):
         prepare(tmp_path, None, None, None, election_s=0.4)

@@ -31,6 +31,7 @@ def test_the_timeout_sets_the_outage_after_a_freeze_and_causes_no_election_befor
         await start_with(stage, *[setting] * 3)
         async with stage.connect() as kv:
             leader, term = await find_leader(kv)
+            assert {each["raft"]["election_timeout_s"] for each in await kv.status()} == {timeout_s}
             await asyncio.sleep(3)
             assert await find_leader(kv) == (leader, term)
             with stage.paused(leader):
