@@ -116,7 +116,7 @@ RELEASE_ONLY = (
     # The benchmarks' own tests.
     r"bench/",
     r"comparison/",
-    r"check/transactions/test_benchmark",
+    r"check/\w+/test_benchmark",
     # Running beside releases before 0.2.0.
     r"compat/.*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
@@ -143,7 +143,7 @@ FRONT_ENDS = (
 # Of any other test, CI runs the cases in each mode, the cheapest first, up to a total that is lower for simulations and
 # searches. Very cheap cases always run.
 SEARCHES = (r"sim/", r"check/")
-CI_TEST_S = 4.0
+CI_TEST_S = 3.0
 CI_SEARCH_S = 1.5
 CI_CHEAP_CASE_S = 0.2
 
