@@ -23,7 +23,6 @@ from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.cluster.quorum import blocking_size
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
-from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
@@ -189,11 +188,13 @@ def check_settings(
         )
     if election_s is not None and found.mode != "raft":
         raise ConfigurationError(config.PAXOS_HAS_NO_ELECTIONS)
-    present_s = found.election_s or Timing().election_s
-    if election_s is not None and not math.isclose(election_s, present_s):
+    if election_s is not None and not math.isclose(election_s, found.election_s or 0):
+        present = (
+            f"an election timeout of {found.election_s * 1000:g} ms" if found.election_s else "the default timeout"
+        )
         edit = "change the setting to" if found.election_s else "add this as the first line:"
         raise ConfigurationError(
-            f"{folder} holds a cluster with an election timeout of {present_s * 1000:g} ms; in {found.path}, {edit} "
+            f"{folder} holds a cluster with {present}; in {found.path}, {edit} "
             f'election_timeout = "{election_s * 1000:g}ms"'
         )
 

@@ -170,7 +170,10 @@ TABLES = {
     "nothing": ("", "the file lacks 'cluster'"),
     "no TOML": ("cluster =", "TOML"),
     "no nodes": ('cluster = "c"', "the file lacks 'nodes'; add a [[nodes]] table for each node"),
-    "an unknown key": ('cluster = "c"\nnode = 1', "the file has an unknown setting 'node'; it takes cluster, election_timeout"),
+    "an unknown key": (
+        'cluster = "c"\nnode = 1',
+        "the file has an unknown setting 'node'; it takes cluster, election_timeout",
+    ),
     "a wrong type": ('cluster = "c"\nnodes = 3', "'nodes' in the file is 3; it must be a [[nodes]] table"),
 }
 
