@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from paxoskv.cli.streams import ignore_output_errors, output_errors, repair_standard_streams, say
-from paxoskv.cli.suggestions import add_hint
 from paxoskv.core.build import COMPILED
 from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, PaxosKVError
 from paxoskv.core.text import value_fields
@@ -171,7 +170,7 @@ class _Group(click.Group):
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:
-            if isinstance(error, click.NoSuchOption) and not add_hint(error):
+            if isinstance(error, click.NoSuchOption) and not _add_hint(error):
                 error.message += " Put a command's options after its name."  # type: ignore[misc]
             if ctx.meta[_AS_JSON]:
                 _print_error("bad-usage", error.format_message())
@@ -190,7 +189,7 @@ class _Group(click.Group):
             raise SystemExit(exit_code(error)) from None
         except click.UsageError as error:
             if isinstance(error, click.NoSuchCommand | click.NoSuchOption):
-                add_hint(error)
+                _add_hint(error)
             if as_json:
                 _print_error("bad-usage", error.format_message())
             raise
@@ -313,6 +312,13 @@ def make_folder(out: Path, option: str, mode: int = 0o777) -> None:
         raise ConfigurationError(
             f"the report cannot be written to {out}: it is not a writable directory; give {option}"
         )
+
+
+def _add_hint(error: click.NoSuchCommand | click.NoSuchOption) -> bool:
+    # Every command starts by importing this module, and only a mistyped one needs the hints.
+    from paxoskv.cli.suggestions import add_hint
+
+    return add_hint(error)
 
 
 def check_asserts() -> None:
