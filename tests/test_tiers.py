@@ -127,7 +127,7 @@ def test_ci_collects_a_case_of_every_test_that_a_guarantee_cites():
 
 def test_a_budget_drops_no_ordinary_case_of_a_safety_critical_test():
     def assign(file):
-        costs = {"partition": 3.0, "restart": 3.0, "search": 60.0}
+        costs = {"partition": tiers.CI_TEST_S, "restart": tiers.CI_TEST_S, "search": 60.0}
         return [*tiers.assign({f"tests/{file}::test[{case}]": cost for case, cost in costs.items()}).values()]
 
     assert assign("sim/system/test_newly_named.py") == [tiers.EXTENDED, tiers.EXTENDED, tiers.SLOW]

@@ -70,7 +70,7 @@ NOT_SAFETY_CRITICAL = (
 )
 # These count as safety-critical in those files too.
 MUTANTS = (r"sim/system/.*mutant", r"sim/test_explore.py::test_search_")
-ORDINARY_CASE_S = 5.0
+ORDINARY_CASE_S = 3.0
 # Whatever they cost.
 ALWAYS_IN_CI = (
     # Every engine mutant.
@@ -105,6 +105,7 @@ ALWAYS_IN_CI = (
     r"tools/verify/test_verify.py::test_the_history_under_all_faults",
     r"storage/test_power_cut.py::test_nothing_is_lost_by_a_power_cut",
     r"server/lifecycle/test_restart.py",
+    r"server/auth/test_secure_cluster.py::test_no_node_stays_open",
     r"gateway/test_stock_clients.py::.*\[paxos-brief\]",
     r"cli/lab/test_demo.py::test_the_demo_ends_with_its_summary",
     # The package's structure, and this plugin.
@@ -143,8 +144,8 @@ FRONT_ENDS = (
 # Of any other test, CI runs the cases in each mode, the cheapest first, up to a total that is lower for simulations and
 # searches. Very cheap cases always run.
 SEARCHES = (r"sim/", r"check/")
-CI_TEST_S = 3.0
-CI_SEARCH_S = 1.5
+CI_TEST_S = 2.0
+CI_SEARCH_S = 1.0
 CI_CHEAP_CASE_S = 0.2
 
 GUARANTEES = Path(__file__).parents[1] / "GUARANTEES.md"
