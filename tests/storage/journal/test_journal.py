@@ -325,10 +325,10 @@ async def test_a_thread_is_used_without_direct_io(tmp_path: Path, lock: int, mon
     path.write_bytes(bytes(BLOCK_BYTES))
     original = os.open
 
-    def refuse(at: Any, flags: int, *mode: Any) -> int:
+    def refuse(at: Any, flags: int, *mode: Any, **options: Any) -> int:
         if flags & os.O_DIRECT:
             raise OSError(errno.EINVAL, "injected")
-        return original(at, flags, *mode)
+        return original(at, flags, *mode, **options)
 
     monkeypatch.setattr(os, "open", refuse)
     callbacks = Completions()
