@@ -34,7 +34,7 @@ class Site:
     """The hosts, and the operator's machine, which also runs the load."""
 
     def __init__(self, network, has_one_node=False, mode="paxos"):
-        self.has_one_node = has_one_node
+        self.has_one_node, self.mode = has_one_node, mode
         self.network, self.app = network, network.add_host("app")
         self.machines = {}
         if has_one_node:
@@ -78,7 +78,9 @@ class Site:
         before = self.map()
         self.check(line)
         after = self.map()
-        assert after.epoch == before.epoch + 2
+        # A move has a joint map and a final one. In Paxos mode, a staged map precedes them if nodes join.
+        is_staged = self.mode == "paxos" and after.last_id > before.last_id
+        assert after.epoch == before.epoch + 2 + is_staged
         hosts = {member.id: member.peer.partition(":")[0] for member in after.members}
         assert all(len({hosts[node] for node in shard}) == 3 for shard in after.replica_sets())
         if not self.has_one_node:
