@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"math"
 	"math/rand"
 	"os"
 	"sort"
@@ -101,6 +102,8 @@ type load struct {
 	stopping  int32
 	succeeded []int64
 	failed    []int64
+	slowest   []float64 // In an open loop, the slowest successful call that was due in each bin, in ms.
+	failedDue []int64   // Likewise, the number of failed calls.
 	scans     int64
 	scanned   int64
 }
@@ -126,6 +129,7 @@ func main() {
 	this.draw = newDrawing()
 	bins := int((*duration+*timeout+1)/binSeconds) + 1
 	this.succeeded, this.failed = make([]int64, bins), make([]int64, bins)
+	this.slowest, this.failedDue = make([]float64, bins), make([]int64, bins)
 	var tallies []*tally
 	var group sync.WaitGroup
 	if *rate > 0 {
@@ -357,6 +361,16 @@ func (this *load) count(into *tally, began time.Time, err error) {
 			into.slowestFailure = now.Sub(began)
 		}
 	}
+	// The open loop holds its lock here.
+	if *rate > 0 && (atomic.LoadInt32(&this.measuring) == 1 || atomic.LoadInt32(&this.stopping) == 1) {
+		if due := began.Sub(this.began).Seconds(); due >= 0 && due < *duration {
+			if bin := int(due / binSeconds); err != nil {
+				this.failedDue[bin]++
+			} else {
+				this.slowest[bin] = math.Max(this.slowest[bin], milliseconds(now.Sub(began)))
+			}
+		}
+	}
 	if atomic.LoadInt32(&this.measuring) == 0 {
 		// Calls in flight at the end count towards latency and errors, so that a final stall is visible.
 		if atomic.LoadInt32(&this.stopping) == 1 && err != nil {
@@ -449,9 +463,13 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 	}
 	if *timeline {
 		result["began_unix"] = float64(this.began.UnixNano()) / 1e9
-		result["timeline"] = map[string]interface{}{"bin_ms": binSeconds * 1000, "ok": trimmed(this.succeeded), "errors": trimmed(this.failed)}
+		bins := map[string]interface{}{"bin_ms": binSeconds * 1000, "ok": trimmed(this.succeeded), "errors": trimmed(this.failed)}
+		result["timeline"] = bins
 		if *rate == 0 {
 			result["gaps_ms"] = gaps
+		} else {
+			bins["slowest_ms"] = this.slowest[:int(*duration/binSeconds)]
+			bins["failed"] = this.failedDue[:int(*duration/binSeconds)]
 		}
 	}
 	if *operation == "incr" && *distribution == "one-key" {

@@ -63,8 +63,9 @@ from paxoskv.tools.load.transfers import read_total
 @click.option(
     "--timeline",
     is_flag=True,
-    help="Add the start time, counts per 10 ms and each client's longest gap to --json. Prints 'measuring' on "
-    "standard error when the load starts.",
+    help="Add the start time, counts per 10 ms and each client's longest gap to --json. With --rate and the client "
+    "driver, also add the slowest call and the failures among the calls that began in each 10 ms. Prints 'measuring' "
+    "on standard error when the load starts.",
 )
 @json_option("Print the result or error as JSON.")
 def bench(

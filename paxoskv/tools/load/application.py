@@ -173,6 +173,8 @@ class Application:
         if now < self._start:
             return now
         outcome.histogram.record(now - began)
+        if self._plan.rate:
+            self._note_by_start(began, now, True)
         if now > self._end:
             outcome.late += 1
             return now
@@ -183,11 +185,17 @@ class Application:
             outcome.timeline.note(now - self._start, True)
         return now
 
+    def _note_by_start(self, began: float, now: float, succeeded: bool) -> None:
+        if self.outcome.timeline is not None and began >= self._start:
+            self.outcome.timeline.note_by_start(began - self._start, now - began, succeeded)
+
     def _record_error(self, error: PaxosKVError, began: float) -> None:
         now, outcome = time.perf_counter(), self.outcome
         if now >= self._start:
             outcome.errors[error.code] += 1
             outcome.slowest_failure_s = max(outcome.slowest_failure_s, now - began)
             outcome.unknown += not error.definite
+            if self._plan.rate:
+                self._note_by_start(began, now, False)
             if outcome.timeline is not None and now <= self._end:
                 outcome.timeline.note(now - self._start, False)

@@ -692,6 +692,16 @@ def test_timelines_of_several_processes_add_up() -> None:
     assert (first.timeline.ok, first.timeline.errors, first.gaps_s) == ([1, 0, 1], [1, 0, 0], [1.0, 2.0])
 
 
+def test_a_timeline_keeps_the_slowest_call_and_the_failures_by_start_time():
+    first, second = Timeline(), Timeline()
+    assert "slowest_ms" not in first.to_json()
+    first.note_by_start(0.001, 0.002, True)
+    second.note_by_start(0.002, 0.5, True)
+    second.note_by_start(0.025, 5.0, False)
+    first.merge(second)
+    assert (first.to_json()["slowest_ms"], first.to_json()["failed"]) == ([500, 0, 0], [0, 0, 1])
+
+
 @pytest.mark.parametrize("is_answered", [False, True])
 async def test_operations_in_flight_at_the_end_are_recorded(nodes: list[FakeNode], is_answered: bool) -> None:
     """A cluster that hangs during the last seconds of a run must not be reported as healthy."""
