@@ -131,7 +131,7 @@ spec:
               app.kubernetes.io/name: paxoskv
       containers:
         - name: paxoskv
-          image: paxoskv:0.4.0
+          image: paxoskv:0.5.0
           args: [serve]
           env:
             - name: PAXOSKV_CONFIG
