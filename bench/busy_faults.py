@@ -11,10 +11,10 @@ from typing import Final
 
 from bench.clusters import MODES, scenario_runner
 from bench.measuring import Figures, command, interleave, median_ratio, show
-from comparison.scenarios.throttled import throttle
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.scenario import Pace, Trial
 from paxoskv.tools.compare.scenarios.failure import Failure
+from paxoskv.tools.compare.scenarios.throttled import throttle
 
 FAULTS: Final = ("throttle", "none", "kill", "pause")
 _LOAD: Final = Load(256, keys=1000, rate=1000, driver="client", timeline=True)

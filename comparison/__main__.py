@@ -61,7 +61,7 @@ class Names(click.ParamType[tuple[str, ...]]):
     metavar="S",
     help="Length of one sample.  [default: 3; 2 in the published run; 1 with --quick]",
 )
-@click.option("--minutes", type=click.FloatRange(0.0), metavar="M", help="Start no trial after this time.")
+@click.option("--minutes", type=click.FloatRange(0.0), metavar="M", help="Start no round after this time.")
 @click.option(
     "--dir",
     "folder",
@@ -95,13 +95,14 @@ def main(
 ) -> None:
     """Benchmark paxoskv against other systems on this machine, and write a report with plots.
 
-    Without --only, --scenario, --repeat and --quick, this is the published run: five rounds of the README's rows, three
-    of selected other samples. With the default --out, it updates the tables of README.md and docs/benchmarks.md.
+    Without --only, --scenario, --repeat and --quick, this is the published run, which repeats the README's figures
+    until they are decided. It needs root. With the default --out, it updates the tables and charts of README.md and
+    docs/benchmarks.md.
 
     \b
     Examples:
-        python -m comparison                                  # the published run, about half an hour
-        python -m comparison --repeat 3                       # every scenario, over an hour
+        python -m comparison                                  # the published run, over two hours
+        python -m comparison --repeat 3                       # every scenario, several hours
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
         python -m comparison --minutes 30 --resume            # continue for half an hour
@@ -213,7 +214,7 @@ def _write(found: Results, out: Path) -> None:
             headline.write(found, HERE.parent)
         except ValueError as error:
             raise click.ClickException(str(error)) from None
-        click.echo(f"updated {headline.README} and {headline.BENCHMARKS}", err=True)
+        click.echo(f"updated {headline.README}, {headline.BENCHMARKS} and the charts", err=True)
         return
     folder = out.absolute().parent.parent if out.absolute().parent.name == "results" else out.absolute().parent
     if folder.resolve() == HERE.resolve():  # Its README.md is not generated.

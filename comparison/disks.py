@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.scenario import Trial
 
 _BYTES: Final = 3 << 30
 
@@ -63,6 +64,15 @@ class Disks:
                 # Unmount lazily, because the io_uring of a killed node outlives it and keeps a file open.
                 _run("umount", "-l", str(place))
         self.folders = []
+
+
+def mount_for(trial: Trial) -> Disks:
+    """Mount three file systems until the trial ends, and stop its nodes before they are unmounted. Raises Missing."""
+    mounted = Disks(trial.folders(1)[0], 3)
+    # In reverse order: a process that waits for a frozen disk cannot be killed.
+    for step in (mounted.stop, trial.system.stop, mounted.thaw_all):
+        trial.stack.callback(step)
+    return mounted
 
 
 def _run(*command: str) -> None:

@@ -1,19 +1,22 @@
-"""Writes the published run's tables into the README and docs/benchmarks.md, between their markers."""
+"""Writes the published run's tables into the README and docs/benchmarks.md, between their markers, and its charts."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from comparison import extrapolation, published, report
-from comparison.published import ETCD, INTERPRETED, PAXOS, RAFT, TUNED_ETCD, Figure
-from paxoskv.tools.compare.report import content, verdict
+from comparison import charts, extrapolation, published, report
+from comparison.fault_figures import FaultFigures
+from comparison.published import ETCD, FAST_TIMEOUT_MS, INTERPRETED, LEADER_ETCD, PAXOS, SPREAD, Row
+from comparison.scenarios.host_faults import FROZEN, Fault
+from paxoskv.tools.compare.report import conclusion, content, verdict
+from paxoskv.tools.compare.report.conclusion import Line
 from paxoskv.tools.compare.results import Results
-from paxoskv.tools.compare.tables import count_of, format_number
+from paxoskv.tools.compare.tables import Cell, count_of, format_number
 
 README: Final = "README.md"
 BENCHMARKS: Final = "docs/benchmarks.md"
 _RAW_RESULTS: Final = Path("../comparison/results/results.json")
-_TITLES: Final = {INTERPRETED: "Paxos mode, interpreted", TUNED_ETCD: "etcd, tuned"}
+_LEADER_ONLY: Final = "\N{DAGGER}"
 
 
 def is_publishable(results: Results) -> bool:
@@ -22,7 +25,7 @@ def is_publishable(results: Results) -> bool:
 
 
 def write(results: Results, repository: Path) -> None:
-    """Replace the generated parts of both pages. Raises ValueError if a marker is missing."""
+    """Replace the generated parts of both pages, and the charts. Raises ValueError if a marker is missing."""
     for page, by_name in blocks(results).items():
         text = (repository / page).read_text(encoding="utf-8")
         for name, block in by_name.items():
@@ -32,116 +35,230 @@ def write(results: Results, repository: Path) -> None:
                 raise ValueError(f"{page} needs the lines <!-- {name} --> and <!-- /{name} -->")
             text = f"{before}{start}{block}\n{end}{after}"
         (repository / page).write_text(text, encoding="utf-8")
+    for name, chart in charts.draw(results).items():
+        (repository / name).parent.mkdir(exist_ok=True)
+        (repository / name).write_text(chart, encoding="utf-8")
 
 
 def blocks(results: Results) -> dict[str, dict[str, str]]:
     """Return the generated text, by page and marker."""
     return {
-        README: {
-            "failure": _faults(results, published.FAULTS, is_brief=True),
-            "speed": _ratios(results, published.THROUGHPUT),
-        },
+        README: {"conclusion": _conclusion(results)},
         BENCHMARKS: {
-            "run": _describe_run(results),
-            "speed": _ratios(results, (*published.THROUGHPUT, *published.CASES)),
-            "failure": _faults(results, (*published.FAULTS, *published.FAULT_DETAILS), is_brief=False),
+            "conclusion": _conclusion(results),
+            "timeouts": _timeouts(results),
+            "faults": _faults(results),
+            "speed": _speed(results),
+            "routing": _etcd_routing(results),
+            "regions": _regions(results),
             "scale-out": _scale_out(results),
             "others": _other_systems(results),
+            "run": _describe_run(results),
         },
     }
+
+
+def _conclusion(results: Results) -> str:
+    lines = [line for row in published.CONCLUSION if (line := row.line(results))]
+    if scale_out := conclusion.scale_out(results, (PAXOS, SPREAD), published.RAFT_ROUTINGS):
+        lines.append(Line(scale_out.group, scale_out.title, [scale_out.main, None]))
+    rows = conclusion.rows(lines)
+    writes = published.OVERWRITES
+    raft, etcd = (writes.figure.by_round(results, each) for each in (writes.raft, writes.etcd))
+    if (lead := writes.figure.compare(raft, etcd)) and lead.advantage:
+        factor = verdict.format_ratio(lead.advantage.median)
+        title = f"The lead over etcd in throughput: Raft mode's is {factor} in writes/s"
+        rows.append(["" if scale_out else conclusion.NOT_THE_CAUSE, title, *[""] * 5])
+    head = [*conclusion.HEAD[:-1], "etcd", "Advantage over Raft mode", "Over etcd"]
+    table = report.table(head, [[row[0] and f"**{row[0]}**", *row[1:]] for row in rows], text_columns=2)
+    rounds = [each.rounds for line in lines for each in line.against if each]
+    return _captioned(results, table, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms under faults")
+
+
+def _timeouts(results: Results) -> str:
+    def row(title: str, system: str) -> list[str]:
+        frozen = FaultFigures.of(results, FROZEN, system)
+        figures = [FaultFigures.of(results, each, system) for each in published.CONDITIONS]
+        return [title, str(frozen.outage_ms) if frozen else "", *[_latency_and_costs(each) for each in figures]]
+
+    rows = [row("Paxos mode", PAXOS)]
+    rows += [row(f"{title}, {ms:,} ms", name) for title, each in published.SWEEP.items() for ms, name in each.items()]
+    head = [
+        "Election timeout",
+        "Outage after a freeze, ms",
+        *[f"{each.title}: p99, ms" for each in published.CONDITIONS],
+    ]
+    return _captioned(results, report.table(head, rows), _fault_rounds(results, (FROZEN, *published.CONDITIONS)))
+
+
+def _latency_and_costs(figures: FaultFigures | None, *, with_elections: bool = True) -> str:
+    """Show the p99, and then only the costs that are not zero."""
+    if figures is None:
+        return ""
+    costs = [count_of(figures.elections, "election")] if with_elections and figures.elections else []
+    costs += [f"{figures.failed} fail"] if figures.failed_percent else []
+    latency = format_number(figures.p99_ms.median) if figures.p99_ms else "none"
+    return f"{latency} ({', '.join(costs)})" if costs else latency
+
+
+def _faults(results: Results) -> str:
+    titles = published.MATRIX_TITLES
+    rows = [
+        [
+            fault.title,
+            *[_latency_and_costs(FaultFigures.of(results, fault, each), with_elections=False) for each in titles],
+        ]
+        for fault in published.MATRIX
+    ]
+    table = report.table(["p99 of successful calls, ms", *titles.values()], rows)
+    meanings = "\n".join(f"- **{each.title}** ({each.seconds:g} s). {each.description}" for each in published.MATRIX)
+    return f"{_captioned(results, table, _fault_rounds(results, published.MATRIX))}\n\n{meanings}"
+
+
+def _fault_rounds(results: Results, faults: Iterable[Fault]) -> list[int]:
+    return [
+        len(results.values(fault.scenario, system, "calls"))
+        for fault in faults
+        for system in results.systems(fault.scenario)
+    ]
+
+
+def _speed(results: Results) -> str:
+    rows = [
+        [
+            row.figure.title,
+            *_medians(results, row, (row.paxos, (INTERPRETED,), row.raft, row.etcd)),
+            *_advantages(row.line(results)),
+        ]
+        for row in published.SPEED
+    ]
+    head = ["", "Paxos mode", "Interpreted", "Raft mode", "etcd", "Advantage over Raft mode", "Over etcd"]
+    return _captioned(results, report.table(head, rows), _rounds(results, published.SPEED))
+
+
+def _etcd_routing(results: Results) -> str:
+    rows = []
+    for row in (each for each in published.SPEED if LEADER_ETCD in each.etcd):
+        leader, members = (row.figure.by_round(results, [name]) for name in (LEADER_ETCD, ETCD))
+        if row.paxos == (PAXOS,) and (found := row.figure.compare(leader, members)) and found.advantage:
+            rows.append(
+                f"{row.figure.title[0].lower()}{row.figure.title[1:]} {verdict.format_ratio(found.advantage.median)}"
+            )
+    return f"Calling only the leader multiplies etcd's rates by these factors: {'; '.join(rows) or 'not measured'}."
+
+
+def _regions(results: Results) -> str:
+    own = zip(published.FAR_LEADER, published.REGIONS, strict=False)
+    pairs = [*zip(published.REGIONS, published.REGIONS, strict=True), *own]
+    rows = []
+    for row, paxos_row in pairs:
+        rivals = [row.figure.by_round(results, each) for each in (row.raft, row.etcd)]
+        line = Line.of(row.figure, paxos_row.figure.by_round(results, paxos_row.paxos), rivals)
+        medians = [*_medians(results, paxos_row, [paxos_row.paxos]), *_medians(results, row, (row.raft, row.etcd))]
+        rows.append([row.figure.title, *medians, *_advantages(line)])
+    head = ["", "Paxos mode", "Raft mode", "etcd", "Advantage over Raft mode", "Over etcd"]
+    return _captioned(results, report.table(head, rows), _rounds(results, [row for row, _ in pairs]))
+
+
+def _advantages(line: Line | None) -> list[str]:
+    return [str(each or "") for each in (line.against if line else (None, None))]
+
+
+def _medians(results: Results, row: Row, columns: Iterable[Sequence[str]]) -> list[str]:
+    return [_show(results, row, each, lambda cell: format_number(cell.median)) for each in columns]
+
+
+def _show(results: Results, row: Row, variants: Sequence[str], format_cell: Callable[[Cell], str] = str) -> str:
+    """Format the best of a system's variants, and mark etcd's figure if its clients called only the leader."""
+    variants = [name for name in variants if name in row.systems]
+    cell = Cell.of(list(row.figure.by_round(results, variants).values()))
+    mark = _LEADER_ONLY if row.figure.best(results, variants) == LEADER_ETCD else ""
+    return format_cell(cell) + mark if cell else ""
+
+
+def _scale_out(results: Results) -> str:
+    columns, kind = list(published.SCALE_OUT), "Estimated"
+    if results.values("more-nodes", PAXOS, "measured_ops_per_s"):
+        figures = [each.figure._replace(key=each.figure.key.replace("estimated", "measured")) for each in columns]
+        columns, kind = [row._replace(figure=each) for row, each in zip(columns, figures, strict=True)], "Measured"
+    rows = [
+        [_title(results, system), *[_show(results, each, [system]) for each in columns]]
+        for system in columns[0].systems
+        if system in results.about["systems"]
+    ]
+    table = report.table([f"{kind} writes/s with a core per node", *[each.figure.title for each in columns]], rows)
+    extrapolated = [extrapolation.METHOD, report.extrapolated(results)] if results.predictions else []
+    return "\n\n".join([_captioned(results, table, _rounds(results, columns)), *extrapolated])
+
+
+def _other_systems(results: Results) -> str:
+    columns, described = published.ONE_PROCESS, results.about["systems"]
+    first = columns[0]
+    rows = [
+        [
+            _title(results, variants[0]),
+            _version(results, variants[0]),
+            described[variants[0]]["durability"],
+            *[_show(results, each, variants) for each in columns],
+        ]
+        for variants in (first.paxos, first.raft, first.etcd, *[(name,) for name in first.others])
+        if variants[0] in described
+    ]
+    head = ["One client process", "Version", "An acknowledged write is", *[each.figure.title for each in columns]]
+    return _captioned(results, report.table(head, rows, text_columns=3), _rounds(results, columns))
 
 
 def _describe_run(results: Results) -> str:
     caveats = [*content.warnings(results), *content.problems(results)]
     caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
     run = f"{content.describe_run(results, names_build=False)}\n{report.provenance(results, _RAW_RESULTS)}"
-    return "\n\n".join([*[f"> {' '.join(each.split())}" for each in caveats], run, verdict.RULE])
+    parts = [*[f"> {' '.join(each.split())}" for each in caveats], run, _describe_spread(results), verdict.RULE]
+    return "\n\n".join(filter(None, parts))
 
 
-def _ratios(results: Results, figures: Sequence[Figure]) -> str:
-    rows = [
-        [
-            each.title,
-            *[_median(results, each, system) for system in (each.systems[0], INTERPRETED)],
-            *[str(each.compare(results, rival) or "") for rival in (RAFT, ETCD)],
-        ]
-        for each in figures
+def _describe_spread(results: Results) -> str:
+    """Name the rate that changed most between rounds."""
+    cells = [
+        (cell.high / cell.low, _title(results, system), row.figure.title, cell)
+        for row in published.SPEED
+        for system in row.systems
+        if (cell := Cell.of(list(row.figure.by_round(results, [system]).values()))) and cell.low
     ]
-    head = ["", "Paxos mode", _TITLES[INTERPRETED], "Paxos mode over Raft mode", "Over etcd"]
-    return _captioned(results, figures, report.table(head, rows))
-
-
-def _faults(results: Results, figures: Sequence[Figure], *, is_brief: bool) -> str:
-    systems = _installed(results, figures[0])
-    head = ["One node of three", *[_title(results, system) for system in systems]]
-    show = _median if is_brief else _with_range
-    rows = [[each.title, *[show(results, each, system) for system in systems]] for each in figures]
-    if not is_brief:
-        head.append("Paxos mode over Raft mode")
-        rows = [[*row, str(each.compare(results, RAFT) or "")] for row, each in zip(rows, figures, strict=True)]
-    return _captioned(results, figures, report.table(head, rows))
-
-
-def _scale_out(results: Results) -> str:
-    figures, kind = list(published.SCALE_OUT), "Estimated"
-    if results.values("more-nodes", PAXOS, "measured_ops_per_s"):
-        figures, kind = [each._replace(key=each.key.replace("estimated", "measured")) for each in figures], "Measured"
-    rows = [
-        [_title(results, system), *[_with_range(results, each, system) for each in figures]]
-        for system in _installed(results, figures[0])
-    ]
-    head = [f"{kind} writes/s with a core per node", *[each.title for each in figures]]
-    extrapolated = [extrapolation.METHOD, report.extrapolated(results)] if results.predictions else []
-    return "\n\n".join([_captioned(results, figures, report.table(head, rows)), *extrapolated])
-
-
-def _other_systems(results: Results) -> str:
-    figures, described = published.ONE_PROCESS, results.about["systems"]
-    rows = [
-        [
-            _title(results, system),
-            _version(results, system),
-            *[_with_range(results, each, system) for each in figures],
-            described[system]["durability"],
-        ]
-        for system in _installed(results, figures[0])
-    ]
-    head = ["One client process", "Version", *[each.title for each in figures], "An acknowledged write is"]
-    return _captioned(results, figures, report.table(head, rows, "---"))
-
-
-def _captioned(results: Results, figures: Sequence[Figure], table: str) -> str:
-    """Add a line that names the build, the machine and the rounds that were measured."""
-    machine = results.about["machine"]
-    cells = [(system, cell) for each in figures for system in each.systems if (cell := each.cell(results, system))]
     if not cells:
-        return "Not measured."
-    systems = {system for system, _ in cells}
-    build = "compiled unless noted" if INTERPRETED in systems else "compiled"
-    etcd = f"; etcd {_version(results, ETCD)}" if ETCD in systems else ""
-    rounds = " or ".join(map(str, sorted({cell.rounds for _, cell in cells})))
+        return ""
+    factor, system, title, cell = max(cells)
     return (
-        f"{table}\n\n*paxoskv {_version(results, PAXOS)}, {build}{etcd}; "
-        f"{count_of(machine['processors'], 'shared core')}, {machine['model']}; medians of {rounds} rounds.*"
+        f"Between rounds, the rates under [Speed](#speed) varied by a factor of {factor:.1f} at the most: {system} had "
+        f'{format_number(cell.low)} to {format_number(cell.high)} in the row "{title}".'
     )
 
 
-def _installed(results: Results, figure: Figure) -> list[str]:
-    return [system for system in figure.systems if system in results.about["systems"]]
+def _rounds(results: Results, rows: Iterable[Row]) -> list[int]:
+    return [len(row.figure.by_round(results, [system])) for row in rows for system in row.systems]
+
+
+def _captioned(results: Results, table: str, rounds: Iterable[int], remark: str = "") -> str:
+    """Add a line that names the versions, the machine and the rounds that were measured."""
+    if not (counts := set(rounds) - {0}):
+        return "Not measured."
+    machine = results.about["machine"]
+    etcd = f"; etcd {_version(results, ETCD)}" if "etcd" in table and ETCD in results.about["systems"] else ""
+    count = " to ".join(map(str, sorted({min(counts), max(counts)})))
+    legend = (
+        f" {_LEADER_ONLY} Its clients call only the leader, which did better than calling all members."
+        if _LEADER_ONLY in table
+        else ""
+    )
+    return (
+        f"{table}\n\n*paxoskv {_version(results, PAXOS)}, compiled{etcd}{remark}; "
+        f"{count_of(machine['processors'], 'shared core')}, {machine['model']}; medians of {count} rounds.{legend}*"
+    )
 
 
 def _title(results: Results, system: str) -> str:
-    return _TITLES.get(system) or results.title(system).removesuffix(", compiled")
+    return "Paxos mode, interpreted" if system == INTERPRETED else results.title(system).removesuffix(", compiled")
 
 
 def _version(results: Results, system: str) -> str:
     """Return the system's own version, which precedes those of its runtime and client."""
     return str(next(iter(results.about["systems"][system]["versions"].values()))).removesuffix(" (compiled)")
-
-
-def _median(results: Results, figure: Figure, system: str) -> str:
-    return format_number(cell.median) if (cell := figure.cell(results, system)) else ""
-
-
-def _with_range(results: Results, figure: Figure, system: str) -> str:
-    return str(figure.cell(results, system) or "")

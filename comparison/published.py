@@ -1,109 +1,197 @@
 """What the published run measures: exactly the rows that docs/benchmarks.md and the README show."""
 
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
-from comparison.scenarios import large_values, processes, workloads
-from paxoskv.tools.compare.report import verdict
-from paxoskv.tools.compare.results import Point, Results
+from comparison.scenarios import host_faults, large_values, processes, workloads
+from comparison.scenarios.host_faults import Fault
+from comparison.systems import ETCD_BY_TIMEOUT, RAFT_BY_TIMEOUT
+from paxoskv.tools.compare.report import conclusion
+from paxoskv.tools.compare.report.conclusion import Figure, Line
+from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Part
-from paxoskv.tools.compare.scenarios.failure import RESOLUTION_MS
-from paxoskv.tools.compare.tables import Cell
 
 SECONDS: Final = 2.0
 ROUNDS: Final = 5
-"""Of each headline row."""
+"""Of each fault and each row of the conclusion."""
 OTHER_ROUNDS: Final = 3
+# Rates that are bound by the CPU vary the most.
+THROUGHPUT_ROUNDS: Final = 8
+ROUNDS_MAX: Final = 25
+"""A row of the conclusion gets further rounds while it is undecided, up to this number."""
 
 PAXOS: Final = "leaderless-compiled"
 SPREAD: Final = "leaderless-spread-compiled"
+GATEWAY: Final = "leaderless-gateway-compiled"
 INTERPRETED: Final = "leaderless"
 RAFT: Final = "raft-compiled"
 RAFT_ROUTINGS: Final = (RAFT, "raft-spread-compiled", "raft-followers-compiled")
 ETCD: Final = "etcd"
-TUNED_ETCD: Final = "etcd-tuned"
-_MODES: Final = (PAXOS, RAFT)
-_MAIN: Final = (*_MODES, ETCD)
+LEADER_ETCD: Final = "etcd-leader"
+FAST_TIMEOUT_MS: Final = 100
+"""The election timeout that etcd's tuning guide gives as its example for a fast network."""
+FAST_RAFT: Final = RAFT_BY_TIMEOUT[FAST_TIMEOUT_MS].name
+FAST_ETCD: Final = ETCD_BY_TIMEOUT[FAST_TIMEOUT_MS].name
 
 
-class Figure(NamedTuple):
-    """A published figure, and the systems on which it is measured. Ratios are those of the first system."""
+class Row(NamedTuple):
+    """A published figure. If a system has several variants, all are measured and the best is shown."""
 
-    title: str
-    scenario: str
-    point: Point
-    systems: tuple[str, ...] = _MAIN
-    key: str = "ops_per_s"
+    figure: Figure
     rounds: int = OTHER_ROUNDS
+    paxos: tuple[str, ...] = (PAXOS,)
+    raft: tuple[str, ...] = (RAFT,)
+    etcd: tuple[str, ...] = (ETCD, LEADER_ETCD)
+    others: tuple[str, ...] = ()
+    """Further systems, which get a cell but no comparison."""
 
-    def cell(self, results: Results, system: str) -> Cell | None:
-        """Return one system's median and range."""
-        return Cell.of(list(self._by_round(results, system).values()))
+    @property
+    def systems(self) -> tuple[str, ...]:
+        """All systems on which the figure is measured."""
+        return (*self.paxos, *self.raft, *self.etcd, *self.others)
 
-    def compare(self, results: Results, rival: str) -> verdict.Comparison | None:
-        """Compare the first system with `rival`."""
-        better: Literal["higher", "lower"] = "higher" if self.key.endswith("_per_s") else "lower"
-        resolution = RESOLUTION_MS if self.scenario == "failure" and self.key.endswith("_ms") else 0.0
-        ours, theirs = self._by_round(results, self.systems[0]), self._by_round(results, rival)
-        return verdict.compare(ours, theirs, better, resolution)
+    def titled(self, title: str) -> "Row":
+        """Return the same row under another title."""
+        return self._replace(figure=self.figure._replace(title=title))
 
-    def _by_round(self, results: Results, system: str) -> dict[int, float]:
-        return results.by_round(self.scenario, system, self.key, **self.point) if system in self.systems else {}
+    def line(self, results: Results) -> Line | None:
+        """Compare Paxos mode with Raft mode and etcd."""
+        paxos, *rivals = (self.figure.by_round(results, each) for each in (self.paxos, self.raft, self.etcd))
+        return Line.of(self.figure, paxos, rivals)
 
-
-def _throughput(title: str, workload: str) -> Figure:
-    return Figure(title, "processes", {"workload": workload}, (*_MAIN, INTERPRETED), rounds=ROUNDS)
-
-
-def _fault(title: str, scenario: str, point: Point, key: str) -> Figure:
-    return Figure(title, scenario, point, (*_MAIN, TUNED_ETCD), key, ROUNDS)
+    def part(self, systems: tuple[str, ...], rounds: int) -> Part:
+        """Return the samples to take."""
+        return Part(self.figure.scenario, systems, rounds, self.figure.point)
 
 
-THROUGHPUT: Final = (
-    _throughput("Overwrites/s", processes.OVERWRITES),
-    _throughput("Inserts/s", processes.INSERTS),
-    _throughput("Reads/s", processes.READS),
-    _throughput("Two-key transactions/s", processes.TRANSACTIONS),
+def _throughput(title: str, workload: str) -> Row:
+    return Row(Figure(title, "processes", {"workload": workload}), THROUGHPUT_ROUNDS, others=(INTERPRETED,))
+
+
+def _region(title: str, node: int, kind: str) -> Row:
+    figure = Figure(f"{title}, {kind} key, ms", "wide-area", {"kind": kind, "best": True}, f"p50_ms_{node}")
+    return Row(figure, ROUNDS, etcd=(ETCD,))
+
+
+def _fault(title: str, fault: Fault, key: str) -> Row:
+    return Row(Figure(title, fault.scenario, {}, key), ROUNDS, raft=(FAST_RAFT,), etcd=(FAST_ETCD,))
+
+
+OVERWRITES: Final = _throughput("Overwrites/s", processes.OVERWRITES)
+_READS: Final = _throughput("Reads/s", processes.READS)
+_TRANSACTIONS: Final = _throughput("Two-key transactions/s", processes.TRANSACTIONS)
+_ONE_KEY: Final = Row(conclusion.ONE_KEY, ROUNDS, etcd=(ETCD,))
+_EXPIRE: Final = Row(
+    Figure("`expire` calls/s on large values", "large-values", {"case": large_values.EXPIRE}), ROUNDS, etcd=()
 )
-_SLOW_LINKS: Final = {"case": large_values.SLOW_LINKS}
-CASES: Final = (
-    Figure("Transactions/s on ten hot keys", "transfer", {"op": "rmw", "accounts": 10}),
-    Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}),
-    Figure("Uncached reads/s", "workloads", {"workload": workloads.UNCACHED_READS}),
-    Figure("`expire` calls/s on large values", "large-values", {"case": large_values.EXPIRE}, _MODES),
-    Figure("Large puts/s on slow links", "large-values", _SLOW_LINKS),
-    Figure("The same with `spread`", "large-values", _SLOW_LINKS, (SPREAD, RAFT, ETCD)),
-    *(
-        Figure(f"{region}, {kind} key, ms", "wide-area", {"kind": kind, "best": True}, key=f"p50_ms_{node}")
-        for kind in ("own", "shared")
-        for node, region in enumerate(("West US", "Central US", "Asia"), 1)
-    ),
+_SLOW_LINKS: Final = Row(
+    Figure("Large puts/s on slow links", "large-values", {"case": large_values.SLOW_LINKS}), ROUNDS
 )
-FAULTS: Final = (
-    _fault("Frozen: outage, ms", "failure", {"fault": "pause"}, "nobody_ms"),
-    _fault("Killed: outage, ms", "failure", {"fault": "kill"}, "nobody_ms"),
-    _fault("Throttled: p99 latency, ms", "throttled", {"rate": 1000}, "p99_ms"),
-)
-FAULT_DETAILS: Final = (
-    _fault("Throttled: p90 latency, ms", "throttled", {"rate": 1000}, "p90_ms"),
-    *(
-        _fault(f"{state}: {title}", "failure", {"fault": fault}, key)
-        for title, key in (("slowest call, ms", "slowest_ms"), ("failed calls", "errors_count"))
-        for state, fault in (("Frozen", "pause"), ("Killed", "kill"))
-    ),
-)
-SCALE_OUT: Final = (
-    Figure("3 nodes", "more-nodes", {"nodes": 3}, (PAXOS, SPREAD, *RAFT_ROUTINGS), "estimated_ops_per_s"),
-    Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, (PAXOS, SPREAD), "estimated_ops_per_s"),
-    Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, RAFT_ROUTINGS, "separate_ops_per_s"),
-)
-_ALL: Final = (*_MAIN, "zookeeper", "gryadka", "pysyncobj", "redis")
+_SPREAD_LINKS: Final = _SLOW_LINKS._replace(paxos=(SPREAD,))
 _WRITES: Final = {"mix": "writes", "connections": "shared"}
+_ONE_CALL: Final = Row(conclusion.ONE_CALL._replace(point=_WRITES | {"clients": 1}), ROUNDS)
+
+CONCLUSION: Final = (
+    _fault(conclusion.FROZEN.title, host_faults.FROZEN, "nobody_ms"),
+    _fault(conclusion.THROTTLED.title, host_faults.THROTTLED, "p99_ms"),
+    _fault(conclusion.KILLED.title, host_faults.KILLED, "nobody_ms"),
+    Row(conclusion.OWN_KEYS, ROUNDS, etcd=(ETCD,)),
+    _SPREAD_LINKS.titled("A node's uplink is the limit, with `spread`: large puts/s"),
+    _ONE_CALL,
+    OVERWRITES.titled("The CPU is the limit: writes/s"),
+    _READS.titled("The CPU is the limit: reads/s"),
+    _TRANSACTIONS.titled("The CPU is the limit: two-key transactions/s"),
+    _ONE_KEY,
+    _EXPIRE.titled("Small changes to large values: calls/s"),
+)
+SPEED: Final = (
+    OVERWRITES,
+    _throughput("Inserts/s", processes.INSERTS),
+    _READS,
+    _TRANSACTIONS,
+    Row(Figure("Transactions/s on ten hot keys", "transfer", {"op": "rmw", "accounts": 10})),
+    _ONE_KEY.titled("Puts/s of one key through all nodes"),
+    Row(Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE})),
+    Row(Figure("Uncached reads/s", "workloads", {"workload": workloads.UNCACHED_READS})),
+    _EXPIRE,
+    _SLOW_LINKS,
+    _SPREAD_LINKS.titled("The same with `spread`"),
+)
+_REGION_NAMES: Final = {1: "West US", 2: "Central US", 3: "Asia"}
+REGIONS: Final = tuple(_region(name, node, kind) for kind in ("own", "shared") for node, name in _REGION_NAMES.items())
+FAR_LEADER: Final = tuple(
+    Row(
+        Figure(f"{name}, own key, leader in Asia, ms", "wide-area", {"kind": "own", "best": False}, f"p50_ms_{node}"),
+        paxos=(),
+        etcd=(ETCD,),
+    )
+    for node, name in _REGION_NAMES.items()
+)
+"""Paxos mode has no leader, so these are compared with its figures in the first three of `REGIONS`."""
+
+MATRIX: Final = {
+    fault: (PAXOS, *([] if fault is host_faults.ONE_KEY else [GATEWAY]), FAST_RAFT, RAFT, FAST_ETCD)
+    for fault in host_faults.FAULTS
+}
+"""The systems of each row. A gateway sends all writes of a key through one node."""
+MATRIX_TITLES: Final = {
+    PAXOS: "Paxos mode",
+    GATEWAY: "Through a gateway",
+    FAST_RAFT: f"Raft mode, {FAST_TIMEOUT_MS} ms",
+    RAFT: "Raft mode, 400 ms",
+    FAST_ETCD: f"etcd, {FAST_TIMEOUT_MS} ms",
+}
+CONDITIONS: Final = (host_faults.THROTTLED, host_faults.HEAVY_LOSS, host_faults.BUSY)
+"""Under these, no node has failed, so a log needs no election to be correct."""
+SWEEP: Final = {
+    "Raft mode": {ms: system.name for ms, system in RAFT_BY_TIMEOUT.items()},
+    "etcd": {ms: system.name for ms, system in ETCD_BY_TIMEOUT.items()},
+}
+
+SCALE_OUT: Final = (
+    Row(
+        Figure("3 nodes", "more-nodes", {"nodes": 3}, "estimated_ops_per_s"),
+        paxos=(PAXOS, SPREAD),
+        raft=RAFT_ROUTINGS,
+        etcd=(),
+    ),
+    Row(
+        Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, "estimated_ops_per_s"),
+        paxos=(PAXOS, SPREAD),
+        raft=(),
+        etcd=(),
+    ),
+    Row(
+        Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, "separate_ops_per_s"),
+        paxos=(),
+        raft=RAFT_ROUTINGS,
+        etcd=(),
+    ),
+)
+_OTHERS: Final = ("zookeeper", "gryadka", "pysyncobj", "redis")
 ONE_PROCESS: Final = (
-    Figure("Overwrites/s, 256 tasks", "clients", {**_WRITES, "clients": 256}, _ALL),
-    Figure("Median ms, one task", "clients", {**_WRITES, "clients": 1}, _ALL, "p50_ms"),
+    Row(Figure("Overwrites/s, 256 tasks", "clients", _WRITES | {"clients": 256}), others=_OTHERS),
+    _ONE_CALL._replace(rounds=OTHER_ROUNDS, others=_OTHERS).titled("Median ms, one task"),
 )
 
-FIGURES: Final = (*THROUGHPUT, *CASES, *FAULTS, *FAULT_DETAILS, *SCALE_OUT, *ONE_PROCESS)
-PARTS: Final = tuple(Part(each.scenario, each.systems, each.rounds, each.point) for each in FIGURES)
+ROWS: Final = (*CONCLUSION, *SPEED, *REGIONS, *FAR_LEADER, *SCALE_OUT, *ONE_PROCESS)
+_SWEPT: Final = tuple(name for by_timeout in SWEEP.values() for name in by_timeout.values())
+PARTS: Final = (
+    *(row.part(row.systems, row.rounds) for row in ROWS),
+    *(Part(fault.scenario, systems, ROUNDS, {}) for fault, systems in MATRIX.items()),
+    *(Part(fault.scenario, _SWEPT, ROUNDS, {}) for fault in (host_faults.FROZEN, *CONDITIONS)),
+)
 SCENARIOS: Final = tuple(dict.fromkeys(each.scenario for each in PARTS))
 SYSTEMS: Final = tuple(dict.fromkeys(system for each in PARTS for system in each.systems))
+
+
+def further_round(results: Results) -> list[Part]:
+    """Return one more round for each row of the conclusion that has an undecided comparison."""
+    parts = []
+    for row in CONCLUSION:
+        line = row.line(results)
+        if line and any(each and each.outcome == "undecided" for each in line.against):
+            # A round that is done has taken all its samples, so the next one must have a new number.
+            rounds = 1 + max(each["repeat"] for each in results.done if each["scenario"] == row.figure.scenario)
+            if rounds < ROUNDS_MAX:
+                parts.append(row.part((*row.paxos, *row.raft, *row.etcd), rounds + 1)._replace(first_round=rounds))
+    return parts

@@ -10,7 +10,7 @@ from paxoskv.tools.compare.report import content, svg, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import format_number
 
-_ETCD_VARIANTS: Final = ("etcd-keepalive", published.TUNED_ETCD)
+_ETCD_VARIANTS: Final = ("etcd-leader", "etcd-keepalive", "etcd-tuned", published.FAST_ETCD)
 # Each variant of Paxos mode is compared with Raft mode in the same build.
 _RAFT_OF: Final = {
     published.PAXOS: published.RAFT,
@@ -23,7 +23,7 @@ _LIMITS: Final = """\
 
 - Dedicated machines. With few cores, these figures mostly reflect CPU time per operation. etcd and ZooKeeper can use
   many cores per node, and a paxoskv node about one.
-- Real networks, packet loss, slow disks, and runs that last days.
+- Real networks and disks, and runs that last days.
 - Other versions, and tuning beyond `configuration` in the raw results. Across regions, etcd gets a
   heartbeat of one round trip and an election timeout of ten.
 - Range reads from one snapshot and key history, which etcd pays for and paxoskv lacks."""
@@ -76,12 +76,13 @@ def _verdict(sections: Sequence[content.Section]) -> list[str]:
         if (summary := verdict.summary(sections, paxos, (raft, published.ETCD, *_ETCD_VARIANTS)))
     ]
     rules = dict.fromkeys(each.rule for each in summaries)
-    return ["## Summary", *rules, *[table(each.head, each.rows, "---") for each in summaries]] if summaries else []
+    return ["## Summary", *rules, *[table(each.head, each.rows, 2) for each in summaries]] if summaries else []
 
 
-def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str = "---:") -> str:
-    """Format a Markdown table."""
-    return "\n".join(f"| {' | '.join(row)} |" for row in [head, ["---", *[alignment] * (len(head) - 1)], *rows])
+def table(head: Sequence[str], rows: Iterable[Sequence[str]], text_columns: int = 1) -> str:
+    """Format a Markdown table. The columns after `text_columns` are aligned to the right."""
+    rule = ["---" if index < text_columns else "---:" for index in range(len(head))]
+    return "\n".join(f"| {' | '.join(row)} |" for row in [head, rule, *rows])
 
 
 def provenance(results: Results, source: Path) -> str:
@@ -109,9 +110,9 @@ def _systems(results: Results) -> str:
             each["client"],
         ]
         for name, each in results.about["systems"].items()
-        if name not in _ETCD_VARIANTS or "etcd" not in results.about["systems"]
+        if not name.startswith("etcd-") or "etcd" not in results.about["systems"]
     ]
-    return table(["System", "Versions", "An acknowledged write is", "Reads", "Client"], rows, "---")
+    return table(["System", "Versions", "An acknowledged write is", "Reads", "Client"], rows, 5)
 
 
 def extrapolated(results: Results) -> str:

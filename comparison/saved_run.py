@@ -1,18 +1,20 @@
 """A run that is saved after every trial and can be resumed."""
 
 import contextlib
-from collections.abc import Callable
+import dataclasses
+import time
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from comparison import headline
+from comparison import charts, headline, published
 from comparison.install import REPOSITORY
 from paxoskv.tools.compare import processes, runner
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Plan
 
 # A run writes these itself, so they say nothing about the code that it measures.
-_OUTPUTS: Final = (headline.README, headline.BENCHMARKS, "comparison/results")
+_OUTPUTS: Final = (headline.README, headline.BENCHMARKS, charts.FOLDER, "comparison/results")
 
 
 def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = False, again: bool = False) -> Results:
@@ -32,7 +34,19 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
         if results.records or not replaces:
             results.save(path)
 
-    runner.run(plan, results, show, save)
+    began = time.monotonic()
+
+    def run_parts(parts: Sequence[runner.Part]) -> None:
+        minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
+        runner.run(dataclasses.replace(plan, parts=parts, minutes=minutes), results, show, save)
+
+    run_parts(plan.parts)
+    # The published run continues until its headline is decided.
+    while plan.parts and results.complete and (parts := published.further_round(results)):
+        if not runner.schedule(dataclasses.replace(plan, parts=parts), results):
+            break
+        show("another round for the headline figures that are undecided")
+        run_parts(parts)
     return results
 
 
@@ -43,15 +57,33 @@ def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
     for name in ("seconds", "quick"):
         if new[name] != old[name]:
             raise ValueError(f"cannot resume: {name} is {new[name]}, and was {old[name]}; use another --out")
-    resumed = {name: about[name] for name in ("began", "commit", "clean", "machine")}
+    if old.get("published") and about["package"] != results.about.get("package"):
+        raise ValueError("cannot resume the published run: paxoskv/ has changed since it began; start a new run")
+    resumed = {name: about[name] for name in ("began", "commit", "package", "clean", "machine")}
     if again:
         resumed["again"] = new["scenarios"]
         for name in new["scenarios"]:
             _reopen(results, name, new["repeats"])
     results.about.setdefault("resumed", []).append(resumed)
+    if old.get("published"):
+        _forget_unfinished_further_rounds(results)
     old["repeats"] = max(old["repeats"], new["repeats"])
     old["scenarios"] = list(dict.fromkeys(old["scenarios"] + new["scenarios"]))
     results.complete, results.predictions = False, {}
+
+
+def _forget_unfinished_further_rounds(results: Results) -> None:
+    """A further round is not resumed. If its figure is still undecided, the run starts a new one."""
+    planned = {
+        runner.name_trial(part.scenario, system, repeat)
+        for part in published.PARTS
+        for system in part.systems
+        for repeat in range(part.rounds)
+    }
+    results.skipped = [name for name in results.skipped if name in planned]
+    for trial in [(each["scenario"], each["system"], each["repeat"]) for each in results.failures]:
+        if runner.name_trial(*trial) not in planned:
+            results.discard(*trial)
 
 
 def _reopen(results: Results, scenario: str, repeats: int) -> None:
@@ -75,10 +107,14 @@ def _check_machine(results: Results, scenario: str, here: dict[str, Any]) -> Non
 
 
 def _checkout() -> dict[str, Any]:
-    """Return the commit, and whether the working tree matches it. Outside a git checkout, both are unknown."""
+    """Return the commit, the id of its tree paxoskv/, and whether the working tree matches the commit.
+
+    Outside a git checkout, all are unknown.
+    """
     git = ["git", "-C", str(REPOSITORY)]
     with contextlib.suppress(processes.Missing):
         commit = processes.output([*git, "rev-parse", "--short=12", "HEAD"])
         changes = processes.output([*git, "status", "--porcelain", "--", ".", *(f":!{each}" for each in _OUTPUTS)])
-        return {"commit": commit + ("-dirty" if changes else ""), "clean": not changes}
-    return {"commit": "", "clean": None}
+        package = processes.output([*git, "ls-tree", "--object-only", "--abbrev=12", "HEAD", "paxoskv"])
+        return {"commit": commit + ("-dirty" if changes else ""), "package": package, "clean": not changes}
+    return {"commit": "", "package": "", "clean": None}

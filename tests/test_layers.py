@@ -60,7 +60,7 @@ ALLOWED = {
     "backup": {*ENGINES, "client", "wire", "wire.security", "storage", "server"},
     "tools.host_layout": {"core", "core.cluster", "server", "wire"},
     "tools.load": {"core", "core.cluster", "client", "wire.net"},
-    "tools.compare": {"core", "core.cluster", "tools.load", "tools.local", "raft", "server"},
+    "tools.compare": {"core", "core.cluster", "client", "tools.load", "tools.local", "raft", "server"},
     "tools.verify": {*WIRE, "core", "tools.local", "client", "check", "server", "sim.history", "sim.workload", ""},
     "tools.film": {"core", "core.cluster", "check", "sim", "sim.workload", "wire.trace"},
     "tools.local": {

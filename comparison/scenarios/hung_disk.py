@@ -42,10 +42,7 @@ class FailureWithHungDisk(Failure):
             trial.start()
             self.measure(trial, LONG_PAUSE, trial.system.pause, after_s=_LONG_PAUSE_S)
         if trial.system.syncs and os.geteuid() == 0 and trial.wants({"fault": "stall"}):
-            mounted = disks.Disks(trial.folders(1)[0], 3)
-            # In reverse order: a process that waits for a frozen disk cannot be killed.
-            for step in (mounted.stop, trial.system.stop, mounted.thaw_all):
-                trial.stack.callback(step)
+            mounted = disks.mount_for(trial)
             trial.start(Layout(mounted.folders))
             self.measure(trial, "stall", mounted.freeze)
 

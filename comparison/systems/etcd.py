@@ -23,6 +23,8 @@ KEEPALIVE_TIMEOUT_S: Final = 1
 _FLAGS: Final = ("--quota-backend-bytes=8589934592", "--log-level=error", "--logger=zap")
 _CLIENT: Final = "golang-etcd-server-dev"
 _LEADER_S_MAX: Final = 10.0
+# A proxy that the environment names must not get the requests for nodes on hosts of their own.
+_HTTP: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 _GO_ARCHITECTURES: Final = {"aarch64": "arm64", "x86_64": "amd64", "armv7l": "arm", "i686": "386"}
 
 
@@ -57,7 +59,7 @@ class Etcd(System):
     durability = "on a majority of disks"
     reads = "linearizable (ReadIndex)"
     client = "clientv3 (Go)"
-    election_s = (1.0, 2.0)
+    election_s: ClassVar[tuple[float, float]] = (1.0, 2.0)
     lacks = frozenset({"incr"})
     program: ClassVar[str] = "etcd"
 
@@ -88,28 +90,30 @@ class Etcd(System):
         ]
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
-        index = number - 1
-        client, peer = f"http://127.0.0.1:{self._clients[index]}", f"http://127.0.0.1:{self._peers[index]}"
-        members = ",".join(f"node{i + 1}=http://127.0.0.1:{port}" for i, port in enumerate(self._announced))
+        client, peer = self._url(number, self._clients), self._url(number, self._peers)
+        members = ",".join(f"node{each}={self._url(each, self._announced)}" for each in self.numbers())
         command = [self.program, f"--name=node{number}", f"--data-dir={self.folder(number) / 'data'}"]
         command += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
         command += [f"--listen-peer-urls={peer}"]
-        command += [f"--initial-advertise-peer-urls=http://127.0.0.1:{self._announced[index]}"]
+        command += [f"--initial-advertise-peer-urls={self._url(number, self._announced)}"]
         command += [f"--initial-cluster={members}", "--initial-cluster-state=new", *_FLAGS, *self._timing()]
         return command, _environment()
 
+    def _url(self, number: int, ports: Sequence[int]) -> str:
+        return f"http://{self.layout.address(number)}:{ports[number - 1]}"
+
     def is_serving(self, number: int) -> bool:
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._clients[number - 1]}/health", timeout=2) as answer:
+            with _HTTP.open(f"{self._url(number, self._clients)}/health", timeout=2) as answer:
                 return b'"true"' in answer.read()
         except (urllib.error.URLError, OSError):
             return False
 
     def _call(self, number: int, path: str, body: dict[str, Any]) -> dict[str, Any]:
         request = urllib.request.Request(
-            f"http://127.0.0.1:{self._clients[number - 1]}/v3/maintenance/{path}", json.dumps(body).encode()
+            f"{self._url(number, self._clients)}/v3/maintenance/{path}", json.dumps(body).encode()
         )
-        with urllib.request.urlopen(request, timeout=2) as answer:
+        with _HTTP.open(request, timeout=2) as answer:
             found: dict[str, Any] = json.loads(answer.read())
             return found
 
@@ -125,6 +129,9 @@ class Etcd(System):
             leads = status.get("leader", leads)
         return members.get(leads or "")
 
+    def term(self, numbers: Sequence[int]) -> int | None:
+        return max(int(self._call(number, "status", {})["raftTerm"]) for number in numbers)
+
     def move_leader(self, number: int) -> None:
         limit = time.monotonic() + _LEADER_S_MAX
         while (leader := self.leader()) != number and time.monotonic() < limit:
@@ -137,10 +144,27 @@ class Etcd(System):
 
     def endpoints(self, numbers: Sequence[int]) -> str:
         """Return the nodes' client addresses, separated by commas."""
-        return ",".join(f"127.0.0.1:{self._clients[number - 1]}" for number in numbers)
+        return ",".join(f"{self.layout.address(number)}:{self._clients[number - 1]}" for number in numbers)
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         return go_load_command("etcd", load, self.endpoints(numbers).split(","))
+
+
+class LeaderEtcd(Etcd):
+    """The clients call only the leader, which spares the followers the forwarding. It cannot survive a failover."""
+
+    name = "etcd-leader"
+    title = "etcd, leader only"
+    scenarios = frozenset({"clients", "processes", "transfer", "workloads"})
+    quick = False
+
+    def configuration(self) -> dict[str, Any]:
+        return super().configuration() | {"route": "leader"}
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        leader = self.require_leader()
+        is_free = leader in numbers and not load.through_all_nodes
+        return super().load_command(load, [leader] if leader and is_free else numbers)
 
 
 class KeepaliveEtcd(Etcd):
@@ -165,9 +189,22 @@ class TunedEtcd(KeepaliveEtcd):
     name = "etcd-tuned"
     title = "etcd, keepalive and short timeouts"
     election_s = (Timing().election_s, 2 * Timing().election_s)
+    heartbeat_s: ClassVar[float] = Timing().heartbeat_s
+
+    @classmethod
+    def with_election_timeout(cls, seconds: float) -> "type[TunedEtcd]":
+        """Return a variant with this timeout. Its heartbeat is a tenth, as by default, but 10 ms at the least."""
+        changes = {
+            "name": f"etcd-{seconds * 1000:g}ms",
+            "title": f"etcd, {seconds * 1000:,.0f} ms",
+            "election_s": (seconds, 2 * seconds),
+            "heartbeat_s": max(0.01, seconds / 10),
+            "scenarios": frozenset(),
+        }
+        return type(cls.__name__, (cls,), changes)
 
     def _timing(self) -> list[str]:
         return super()._timing() or [
-            f"--heartbeat-interval={Timing().heartbeat_s * 1000:.0f}",
-            f"--election-timeout={Timing().election_s * 1000:.0f}",
+            f"--heartbeat-interval={self.heartbeat_s * 1000:.0f}",
+            f"--election-timeout={self.election_s[0] * 1000:.0f}",
         ]

@@ -1,15 +1,22 @@
 """Variants of paxoskv's two modes."""
 
+import functools
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
-from comparison.install import REPOSITORY
+from comparison.install import REPOSITORY, go_driver, go_load_command
+from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft, Spread
 from paxoskv.tools.compare.processes import Missing, output
+from paxoskv.tools.compare.system import Layout
+from paxoskv.tools.local.child import Child
+from paxoskv.tools.local.launcher import free_ports
 
+_GATEWAY_READY_S_MAX: Final = 60.0
 _PRINT_BUILD: Final = "from paxoskv.core.build import BUILD; print(BUILD)"
 
 
@@ -42,8 +49,17 @@ class SpreadRaft(Raft):
         return super().configuration() | {"route": "any"}
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
-        command = super().load_command(load, numbers)
-        return [*command, "--route", "any"] if load.driver in ("generator", "client") else command
+        return super().load_command(replace(load, through_all_nodes=load.driver in ("generator", "client")), numbers)
+
+
+@functools.cache
+def _update_compiled_build() -> None:
+    """Build once for all the variants. Raises Missing."""
+    print("updating the compiled build ...", file=sys.stderr)
+    command = ["make", "--no-print-directory", "compiled", f"PYTHON={sys.executable}"]
+    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Missing(f"the compiled build could not be made: {(done.stdout + done.stderr).strip()[-300:]}")
 
 
 class _Compiled(Mode):
@@ -56,16 +72,7 @@ class _Compiled(Mode):
     quick = False
 
     def install(self) -> dict[str, str]:
-        print("updating the compiled build ...", file=sys.stderr)
-        done = subprocess.run(
-            ["make", "--no-print-directory", "compiled", f"PYTHON={sys.executable}"],
-            cwd=REPOSITORY,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if done.returncode:
-            raise Missing(f"the compiled build could not be made: {(done.stdout + done.stderr).strip()[-300:]}")
+        _update_compiled_build()
         if output([self.program[0], "-P", "-c", _PRINT_BUILD]).strip() != self.build:
             raise Missing(f"{self.program[0]} imports the interpreted sources; unset PYTHONPATH")
         return super().install()
@@ -74,6 +81,37 @@ class _Compiled(Mode):
 class CompiledLeaderless(_Compiled, Leaderless):
     name = "leaderless-compiled"
     title = "Paxos mode, compiled"
+
+
+class CompiledGateway(CompiledLeaderless):
+    """A stock Redis client, which never retries, calls a gateway on its own host."""
+
+    name = "leaderless-gateway-compiled"
+    title = "Paxos mode, gateway, compiled"
+    client = "redigo (Go), through `paxoskv gateway`"
+    lacks = frozenset({"scan", "transaction"})
+    _gateway: Child | None = None
+
+    def install(self) -> dict[str, str]:
+        return super().install() | {"go": go_driver()}
+
+    def start(self, layout: Layout) -> None:
+        super().start(layout)
+        [self._port] = free_ports(1)
+        options = ["--endpoints", self.endpoints(self.numbers()), "--listen-redis", f"127.0.0.1:{self._port}"]
+        command = processes.tied_to_parent([*self.program, "gateway", *options])
+        self._gateway = Child(command, layout.folders[0].parent / "gateway.log", processes.environment())
+        if failure := self._gateway.wait_until(lambda: processes.answers_redis(self._port), _GATEWAY_READY_S_MAX):
+            self.stop()
+            raise Missing(f"{self.name}: the gateway {failure}")
+
+    def stop(self) -> None:
+        if self._gateway is not None:
+            self._gateway.kill()
+        super().stop()
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        return go_load_command("redis", load, [f"127.0.0.1:{self._port}"])
 
 
 class CompiledRaft(_Compiled, Raft):

@@ -1,18 +1,19 @@
 """The published run, with its real scenarios on systems that return prepared figures."""
 
+import itertools
 import shutil
 import subprocess
-from collections import Counter
+from xml.etree import ElementTree
 
 import pytest
 from click.testing import CliRunner
 from harness.manual import REPOSITORY
 
 from comparison import __main__ as command
-from comparison import headline, published, saved_run
+from comparison import charts, headline, published, saved_run
+from comparison.scenarios import host_faults
 from comparison.scenarios.hung_disk import LONG_PAUSE
 from comparison.scenarios.large_values import LargeValues
-from comparison.scenarios.throttled import Throttled
 from comparison.systems import ALL
 from paxoskv.tools.compare import interference, machine
 from paxoskv.tools.compare.load import LoadFailed
@@ -22,8 +23,8 @@ from paxoskv.tools.compare.scenario import Trial
 from paxoskv.tools.compare.scenarios import wide_area
 from paxoskv.tools.compare.scenarios.failure import Failure
 
-RATES = {published.PAXOS: 200, published.INTERPRETED: 150, published.RAFT: 200, "etcd": 100}
-OUTAGES = {published.PAXOS: 0, published.RAFT: 500, "etcd": 1500, "etcd-tuned": 10}
+RATES = {published.PAXOS: 200, published.INTERPRETED: 150, published.RAFT: 200, "etcd": 80, "etcd-leader": 100}
+OUTAGES = {published.PAXOS: 30, published.FAST_RAFT: 150, published.FAST_ETCD: 120}
 PAGES = (headline.README, headline.BENCHMARKS)
 
 
@@ -39,13 +40,13 @@ def prepared(kind, hot_rates):
             return []
 
         def require_leader(self):
-            return None
+            return getattr(self, "moved_to", None) if self.election_s else None
 
         def move_leader(self, number):
-            pass
+            self.moved_to = number
 
         def drive(self, load, numbers=()):
-            is_hot = load.transaction and load.keys == 10 and self.name == published.PAXOS
+            is_hot = load.through_all_nodes and self.name == published.PAXOS
             rate = next(hot_rates) if is_hot else RATES.get(self.name, 1)
             if rate is None:
                 raise LoadFailed("a node crashed")
@@ -56,8 +57,15 @@ def prepared(kind, hot_rates):
 
 
 def record_fault(self, trial, fault, inject, after_s=0.0):
-    data = dict.fromkeys(("nobody_ms", "slowest_ms", "errors_count"), OUTAGES[trial.system.name])
+    data = dict.fromkeys(("nobody_ms", "slowest_ms", "errors_count"), 1400)
     trial.record({"fault": fault}, data | {"fault_s": 1.0, "timeline": {"errors": [0] * 1200 + [1] if after_s else []}})
+
+
+def record_host_fault(self, trial):
+    is_etcd = trial.system.name.startswith("etcd")
+    data = dict.fromkeys(("nobody_ms", "p99_ms"), OUTAGES.get(trial.system.name, 500))
+    data |= {"errors_count": 500 * is_etcd, "calls": 2000, "fault_s": 0.0, "timeline": {"slowest_ms": [2, 0, 2]}}
+    trial.record({"fault": self.fault.name}, data | ({"elections": 1} if trial.system.election_s else {}))
 
 
 def record_wanted(self, trial):
@@ -69,19 +77,21 @@ def record_wanted(self, trial):
 
 
 def record_regions(trial, kind, leader):
-    trial.record({"kind": kind, "best": True}, {f"p50_ms_{node}": 50 for node in (1, 2, 3)})
+    trial.record({"kind": kind, "best": leader in (None, 1)}, {f"p50_ms_{node}": 50 for node in (1, 2, 3)})
 
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     monkeypatch.setattr(Failure, "measure", record_fault)
-    monkeypatch.setattr(Throttled, "run", record_wanted)
+    monkeypatch.setattr(host_faults.HostFault, "run", record_host_fault)
+    monkeypatch.setattr(host_faults, "_missing_requirement", lambda: None)
     monkeypatch.setattr(LargeValues, "run", record_wanted)
     monkeypatch.setattr(Trial, "start_linked", lambda *_: None)
     monkeypatch.setattr(wide_area, "_measure", record_regions)
     monkeypatch.setattr(interference, "other_cpu_s", lambda: None)
     monkeypatch.setattr(interference, "share_before_run", lambda: 0.5)
     monkeypatch.setattr(machine, "usable_cores", lambda: 2)
+    monkeypatch.setattr(machine, "fixed_work_ms", lambda: 4.0)
     monkeypatch.setattr(Results, "save", save_at_the_end(Results.save))
 
     def run(hot_rates, *arguments):
@@ -95,9 +105,9 @@ def run(tmp_path, monkeypatch):
 
 
 def save_at_the_end(save):
-    """Saving before each of a hundred trials would take most of a test's time."""
+    """Saving before each of hundreds of trials would take most of a test's time."""
     return lambda results, path: (
-        save(results, path) if results.complete or results.failures or not results.records else None
+        save(results, path) if not results.skipped or len(results.failures) == 1 or not results.records else None
     )
 
 
@@ -113,41 +123,63 @@ def checkout(tmp_path, monkeypatch):
     return root
 
 
+def only_hot_key(run, hot_rates):
+    assert run([], "--minutes", "0")[0] == command.NOTHING
+    return run(hot_rates, "--resume", "--scenario", "hot-key")
+
+
 def test_the_published_run_measures_every_figure_and_updates_both_pages(run, checkout):
-    code, results = run([50] * 3)
+    code, results = run([50] * published.ROUNDS)
     assert code == 0
-    for figure in published.FIGURES:
-        assert {figure.cell(results, system).rounds for system in figure.systems} == {figure.rounds}
+    for row in published.ROWS:
+        assert all(len(row.figure.by_round(results, [system])) >= row.rounds for system in row.systems), row
     readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
-    assert "| Killed: outage, ms | 0 | 500 | 1,500 | 10 |\n" in readme
-    assert all("| Reads/s | 200 | 150 | 1.00, ties | 2.00, wins |" in text for text in pages)
-    assert "ten hot keys | 50 |  | 0.25, loses | 0.50, loses |" in benchmarks
-    assert "| 10 | 0 against 500, wins |" in benchmarks
+    for text in pages:
+        assert "| **wins** | A node freezes: outage, ms | 30 | 150 | 120 | 5.00 | 4.00 |" in text
+        assert "|  | All nodes write one key: writes/s | 50 | 200 | 80 | 0.25 | 0.62 |" in text
+        assert "reads/s | 200 | 200 | 100 | 1.00 | 2.00, wins |" in text, "etcd has its better routing"
+    assert "| Reads/s | 200 | 150 | 200 | 100\N{DAGGER} | 1.00, ties | 2.00, wins |" in benchmarks
+    assert "| etcd, 100 ms | 120 | 120 (5 elections, 25% fail) |" in benchmarks
     assert "> The machine was busy" in benchmarks
+    assert "Raft mode's is 2.00" in readme
+    for name in ("freeze", "timeouts", "faults"):
+        assert "Raft mode" in "".join(ElementTree.parse(checkout / charts.FOLDER / f"{name}.svg").getroot().itertext())
     run([], "--render")
     assert [(checkout / page).read_text() for page in PAGES] == pages
 
 
-def test_a_failed_trial_is_published_and_leaves_its_row_undecided(run, checkout):
-    assert run([50, None, 50], "--minutes", "0")[0] == command.NOTHING
-    assert run([50, None, 50], "--resume", "--scenario", "transfer")[0] == command.PARTIAL
-    text = (checkout / headline.BENCHMARKS).read_text()
-    assert "round 2 failed: a node crashed" in text
-    assert "| 0.25, undecided |" in text
+def test_a_failed_trial_is_published(run, checkout):
+    assert only_hot_key(run, [50, None, 50, 50, 50])[0] == command.PARTIAL
+    assert "round 2 failed: a node crashed" in (checkout / headline.BENCHMARKS).read_text()
 
 
-def test_a_resumed_run_keeps_the_published_plan(run, tmp_path):
+def test_an_undecided_headline_figure_gets_further_rounds_even_after_one_fails(run, tmp_path):
+    assert run([50, 50, 50, 50, 900, 50, None])[0] == command.PARTIAL
+    code, results = run([50, 50], "--resume")
+    assert (code, results.values("hot-key", published.PAXOS, "ops_per_s")) == (0, [50] * 4 + [900] + [50] * 3)
+    assert max(each["repeat"] for each in results.select("large-values")) == published.ROUNDS - 1
+    assert "| 0.25, loses | 0.62, loses |" in (tmp_path / "README.md").read_text(), "another --out has its own report"
+
+
+def test_a_figure_that_stays_undecided_ends_the_run_at_the_limit(run, monkeypatch):
+    monkeypatch.setattr(published, "ROUNDS_MAX", 7)
+    code, results = run(itertools.cycle([50, 900]))
+    assert (code, len(results.values("hot-key", published.PAXOS, "ops_per_s"))) == (0, 7)
+
+
+def test_the_published_run_does_not_resume_on_other_code(run, monkeypatch):
     assert run([], "--minutes", "0")[0] == command.NOTHING
-    code, results = run([50] * 3, "--resume")
-    samples = Counter((each["scenario"], each["system"], str(each["point"])) for each in results.records)
-    assert (code, set(samples.values())) == (0, {3, 5})
-    assert "| 0.25, loses | 0.50, loses |" in (tmp_path / "README.md").read_text(), "another --out has its own report"
+    monkeypatch.setattr(saved_run, "_checkout", lambda: {"commit": "a", "package": "other", "clean": True})
+    code, results = run([], "--resume")
+    assert (code, results.records) == (2, [])
 
 
 def test_a_long_pause_shows_when_keepalive_ends_the_errors(run, monkeypatch):
-    monkeypatch.setitem(OUTAGES, "etcd-keepalive", 1400)
     monkeypatch.setattr(published, "PARTS", [Part("failure", ["etcd-keepalive"], 1, {"fault": LONG_PAUSE})])
-    monkeypatch.setattr(command, "_PUBLISHED", command._PUBLISHED._replace(systems=["etcd-keepalive"]))
+    monkeypatch.setattr(
+        command, "_PUBLISHED", command._PUBLISHED._replace(systems=["etcd-keepalive"], scenarios=["failure"])
+    )
+    monkeypatch.setattr(published, "SCENARIOS", ["failure"])
     notes = command.SCENARIOS["failure"].notes(run([])[1])
     assert "'etcd, keepalive' failed after 11 s" in " ".join(notes)
 

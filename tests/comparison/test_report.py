@@ -5,22 +5,23 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from harness.manual import assert_generated
+from harness.manual import REPOSITORY, assert_generated
 
-from comparison import headline, published
+from comparison import charts, headline, published
 from comparison.__main__ import RESULTS, main
 from paxoskv.tools.compare.results import Results
 
 
-def test_the_published_run_is_one_complete_run_of_a_clean_commit():
+def test_the_published_run_is_one_complete_run_of_one_committed_package():
     results = Results.load(RESULTS)
     assert results.complete
     for run in (results.about, *results.about.get("resumed", ())):
-        assert (run["commit"], run["clean"], run.get("again")) == (results.about["commit"], True, None)
+        assert (run["package"], run["clean"], run.get("again")) == (results.about["package"], True, None)
     assert {record["scenario"] for record in results.records} == set(published.SCENARIOS)
     assert set(results.about["systems"]) == set(published.SYSTEMS)
-    for figure in published.FIGURES:
-        assert {figure.cell(results, system).rounds for system in figure.systems} == {figure.rounds}
+    for part in published.PARTS:
+        for system in part.systems:
+            assert len(list(results.select(part.scenario, system, **part.point))) >= part.rounds, (part, system)
 
 
 def test_the_published_files_match_the_raw_results():
@@ -28,6 +29,8 @@ def test_the_published_files_match_the_raw_results():
     for page, blocks in headline.blocks(results).items():
         for name, text in blocks.items():
             assert_generated(page, name, text)
+    for name, chart in charts.draw(results).items():
+        assert (REPOSITORY / name).read_text() == chart, "run python -m comparison --render"
 
 
 @pytest.mark.parametrize(
@@ -35,7 +38,7 @@ def test_the_published_files_match_the_raw_results():
     [
         (Path(__file__).with_name("recorded.json"), "--render", "| paxoskv (leaderless) |"),
         (RESULTS, "--predict", "Extrapolated, not measured"),
-        (RESULTS, "--render", "| Over etcd |"),
+        (RESULTS, "--render", "| Advantage over etcd |"),
     ],
     ids=["released results", "extrapolation", "ratios"],
 )

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from comparison import saved_run
 from comparison.__main__ import main, new_defaults
-from paxoskv.tools.compare import runner
+from paxoskv.tools.compare import drift, machine, runner
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.results import Results
@@ -65,7 +65,9 @@ class Probe(Scenario):
 
 
 @pytest.fixture
-def run(tmp_path):
+def run(tmp_path, monkeypatch):
+    monkeypatch.setattr(machine, "fixed_work_ms", lambda: 4.0)
+
     def run(scenario, systems=(Idle, Other), repeats=1, seconds=0.1, resume=False, again=False, **options):
         plan = runner.Plan(systems, [scenario], repeats, Pace(seconds), tmp_path / "data", **options)
         try:
@@ -82,6 +84,27 @@ def test_systems_rotate_and_every_scenario_runs_before_any_repeats(tmp_path):
     steps = runner.schedule(runner.Plan([Idle, Other], [first, second], 2, Pace(), tmp_path), Results())
     assert [step.scenario for step in steps] == [first, first, second, second] * 2
     assert [step.system for step in steps] == [Idle, Other] * 2 + [Other, Idle] * 2
+
+
+@pytest.mark.parametrize(
+    ("times", "trials", "words"),
+    [
+        ([4, 4, 4, 4.9], 2, "caused 0 of 2 trials"),
+        (
+            [4, 4, 4, 8, 4, 4],
+            3,
+            "caused 1 of 2 trials to be repeated, and remains in 0",
+        ),
+        ([4, 4] + [8, 8] * 4, 5, "caused 2 of 2 trials to be repeated, and remains in 0"),
+        ([4, 4] + [8, 8] * 2 + [4, 4, 4, 8], 5, "remains in 1"),
+    ],
+)
+def test_a_trial_is_repeated_if_the_machine_changed_its_speed(run, monkeypatch, times, trials, words):
+    monkeypatch.setattr(machine, "fixed_work_ms", iter(times).__next__)
+    scenario = Probe()
+    found = run(scenario)
+    assert (len(scenario.pids), len(found.records), len(found.done), found.complete) == (trials, 2, 2, True)
+    assert words in drift.describe(found)
 
 
 def test_a_failed_trial_is_reported_and_resume_repeats_only_that(run):

@@ -15,7 +15,13 @@ def trial_on(system, total):
 
 
 def test_systems_without_transactions_are_left_out():
-    assert {name for name in ALL if Transfer().why_unfit(ALL[name])} == {"zookeeper", "gryadka", "pysyncobj", "redis"}
+    assert {name for name in ALL if Transfer().why_unfit(ALL[name])} == {
+        "zookeeper",
+        "gryadka",
+        "leaderless-gateway-compiled",
+        "pysyncobj",
+        "redis",
+    }
 
 
 def test_etcd_gets_the_same_loads_except_increments():

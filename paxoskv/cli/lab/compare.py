@@ -10,13 +10,13 @@ import click
 from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Seconds, check_writable, json_option, make_console, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.cli.lab.workload import plan_of, workload_options
-from paxoskv.cli.params import FilePath, Keyword
+from paxoskv.cli.params import ElectionTimeout, FilePath, Keyword
 from paxoskv.cli.streams import say
 from paxoskv.core.limits import Limits
 from paxoskv.tools.compare import runner, scenarios
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless, Raft, Spread
-from paxoskv.tools.compare.report import content, page, terminal, verdict
+from paxoskv.tools.compare.report import conclusion, content, page, terminal, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Pace
 
@@ -24,7 +24,8 @@ _PARTIAL: Final = 1
 
 
 @click.command(short_help="Benchmark Paxos mode against Raft mode.")
-@click.option("--quick", is_flag=True, help="Run one short round, in under two minutes. Its ratios name no winner.")
+@click.option("--quick", is_flag=True, help="Run one short round, in about two minutes. It names no winner.")
+@click.option("--details", is_flag=True, help="Print every table, and not only the conclusion. Implied by --scenario.")
 @click.option(
     "--html",
     type=FilePath(dir_okay=False),
@@ -36,7 +37,8 @@ _PARTIAL: Final = 1
     "names",
     type=Keyword(list(scenarios.ALL)),
     multiple=True,
-    help="Run only this scenario. May be repeated.",
+    metavar="NAME",
+    help=f"Run only this scenario: {', '.join(scenarios.ALL)}. May be repeated.",
 )
 @click.option(
     "--repeat",
@@ -54,23 +56,31 @@ _PARTIAL: Final = 1
     default=".",
     help="Directory on the disk to measure. The nodes' data is removed afterwards.  [default: the current directory]",
 )
+@click.option(
+    "--election-timeout",
+    type=ElectionTimeout(),
+    help="Raft mode's election timeout, from 50ms to 2s. Across regions it is at least the default.  [default: 400ms]",
+)
 @workload_options
 @json_option("Print all samples and the verdict as JSON.")
 def compare(
     quick: bool,
+    details: bool,
     html: Path | None,
     names: tuple[str, ...],
     repeat: int | None,
     duration: float | None,
     folder: Path,
+    election_timeout: float | None,
     as_json: bool,
     **options: Any,
 ) -> None:
     """Start clusters in both modes on this machine, measure them alternately, and report where each wins.
 
-    The scenarios cover throughput and latency by number of clients, a hot key, transfers between two keys, a killed and
-    a paused node, three regions, and 3, 6 and 9 nodes. The scenarios clients and throughput measure Paxos mode under
-    both routing settings. A full run takes about 15 minutes. Ctrl-C reports what has been measured.
+    The scenarios cover throughput and latency by number of clients, a hot key, transfers between two keys, a killed,
+    a frozen and a throttled node, three regions, and 3, 6 and 9 nodes. The scenarios clients and throughput measure
+    Paxos mode under both routing settings. A full run takes about 15 minutes, and ends with one table of when Paxos
+    mode wins, ties and loses. Ctrl-C reports what has been measured.
 
     The workload options of `paxoskv bench` apply to the scenarios clients, throughput and more-nodes, which also vary
     the number of clients.
@@ -78,7 +88,7 @@ def compare(
     \b
     Examples:
         paxoskv compare --quick --html compare.html
-        paxoskv compare --scenario failure --repeat 5
+        paxoskv compare --scenario failure --repeat 5 --election-timeout 100ms
         paxoskv compare --scenario clients --read-ratio 0.9 --value-size 1k
 
     Exits with 1 if some trials failed, and with 3 if nothing was measured.
@@ -88,8 +98,9 @@ def compare(
     _check_limits(workload)
     make_folder(folder, "--dir")
     chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]
+    raft = Raft if election_timeout is None else Raft.with_election_timeout(election_timeout)
     plan = runner.Plan(
-        (Leaderless, Spread, Raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
+        (Leaderless, Spread, raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
     )
     results = runner.new_results(plan, lambda text: say(text, err=True))
     try:
@@ -98,7 +109,7 @@ def compare(
         code = 0 if results.complete else _PARTIAL if results.records else DEFINITE_ERROR
     except KeyboardInterrupt:
         code = INTERRUPTED
-    _report(results, html, as_json)
+    _report(results, html, as_json, details or bool(names))
     raise SystemExit(code)
 
 
@@ -110,17 +121,18 @@ def _check_limits(workload: Load) -> None:
         raise click.UsageError(f"--prefix is too long: keys have at most {limits.key_bytes_max:,} bytes")
 
 
-def _report(results: Results, html: Path | None, as_json: bool) -> None:
+def _report(results: Results, html: Path | None, as_json: bool, with_details: bool) -> None:
     """Write each output even if the other fails."""
     sections = content.sections(results, scenarios.ALL.values())
     try:
         if as_json:
             findings = [each._asdict() for each in verdict.findings(sections)]
             notes = {each.scenario.name: each.notes for each in sections}
-            added = {"verdict": findings, "notes": notes, "warnings": content.warnings(results)}
+            lines = [each.to_json() for each in conclusion.of_modes(results)]
+            added = {"conclusion": lines, "verdict": findings, "notes": notes, "warnings": content.warnings(results)}
             click.echo(json.dumps(results.to_json() | added))
         elif sections:
-            terminal.render(make_console(), results, sections)
+            terminal.render(make_console(), results, sections, with_details=with_details)
     finally:
         for problem in content.problems(results):
             say(problem, err=True)

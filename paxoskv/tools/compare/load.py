@@ -51,6 +51,8 @@ class Load:
     processes: int = 1
     transaction: bool = False
     """Only for systems that do not lack it."""
+    through_all_nodes: bool = False
+    """Divide the client library's calls among the nodes, whatever its default routing is."""
 
     @classmethod
     def of(cls, plan: Plan) -> "Load":

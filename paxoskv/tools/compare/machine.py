@@ -17,6 +17,8 @@ from paxoskv.tools.compare import interference
 
 _SYNC_SAMPLES: Final = 60
 _LOOP_STEPS: Final = 100_000
+_LOOP_SAMPLES: Final = 11
+_WORK_WINDOWS: Final = 3
 
 
 def describe(folder: Path) -> dict[str, Any]:
@@ -52,8 +54,18 @@ def _processor_model() -> str:
 
 def _step_ns() -> float:
     """Time one step of a small loop. Builds of the same Python version differ by up to a third."""
+    return min(_time_loop()) * 1e9 / _LOOP_STEPS
+
+
+def fixed_work_ms() -> float:
+    """Time a fixed piece of work. It takes longer while the machine is slower, as when a neighbour shares its cores."""
+    # The kernel cleans up after a trial for a moment, which the best of several windows leaves out.
+    return round(min(statistics.median(_time_loop()) for _ in range(_WORK_WINDOWS)) * 1000, 2)
+
+
+def _time_loop() -> list[float]:
     loop = f"for number in range({_LOOP_STEPS}): total += table[number & 15]"
-    return min(timeit.repeat(loop, "total, table = 0, dict(enumerate(range(16)))", number=1)) * 1e9 / _LOOP_STEPS
+    return timeit.repeat(loop, "total, table = 0, dict(enumerate(range(16)))", number=1, repeat=_LOOP_SAMPLES)
 
 
 def sync_ms(folder: Path) -> float:

@@ -1,5 +1,6 @@
 """paxoskv's two modes as systems to compare."""
 
+import asyncio
 import contextlib
 import itertools
 import json
@@ -7,8 +8,10 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 
+from paxoskv.client.client import connect
 from paxoskv.core.build import BUILD
 from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.slots import key_slot
 from paxoskv.raft.context import Timing
 from paxoskv.server import config
@@ -18,6 +21,7 @@ from paxoskv.tools.compare.system import Layout, Shard, System
 from paxoskv.tools.local.launcher import free_ports, own_python
 
 _ROUTING_ATTEMPTS: Final = 10
+_STATUS_S_MAX: Final = 2.0
 
 
 class Mode(System):
@@ -51,14 +55,27 @@ class Mode(System):
         self._clients, self._peers = ports[:count], ports[count:]
         self._config = layout.folders[0].parent / f"{self.name}.toml"
         nodes = [
-            (index + 1, f"127.0.0.1:{self._clients[index]}", f"127.0.0.1:{self._peers[index]}", f"{folder.name}/data")
-            for index, folder in enumerate(layout.folders)
+            (number, f"{layout.address(number)}:{client}", f"{layout.address(number)}:{peer}", f"{folder.name}/data")
+            for number, (folder, client, peer) in enumerate(
+                zip(layout.folders, self._clients, self._peers, strict=True), 1
+            )
         ]
         replicas = self.replicas(count)
         zones = {index + 1: f"host-{index * layout.zones // count + 1}" for index in range(count)}
         self._zones = zones if replicas and layout.zones else {}
-        text = config.render(f"compare-{self.name}", self.mode, nodes, replicas, zones=self._zones)
+        text = config.render(
+            f"compare-{self.name}",
+            self.mode,
+            nodes,
+            replicas,
+            zones=self._zones,
+            election_s=self.election_setting(layout),
+        )
         self._config.write_text(text, encoding="utf-8")
+
+    def election_setting(self, layout: Layout) -> float | None:
+        """Return the `election_timeout` of cluster.toml, or None to leave it out."""
+        return None
 
     def key_shards(self) -> list[Shard]:
         members = [Member(number, zone=self._zones.get(number, "")) for number in self.numbers()]
@@ -79,17 +96,19 @@ class Mode(System):
         return command, self.environment
 
     def is_serving(self, number: int) -> bool:
-        return processes.answers_redis(self._clients[number - 1])
+        return processes.answers_redis(self._clients[number - 1], self.layout.address(number))
 
     def endpoints(self, numbers: Sequence[int]) -> str:
         """Return the nodes' client addresses, separated by commas."""
-        return ",".join(f"127.0.0.1:{self._clients[number - 1]}" for number in numbers)
+        return ",".join(f"{self.layout.address(number)}:{self._clients[number - 1]}" for number in numbers)
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         command = [*self.program, "bench", "--json", "--endpoints", self.endpoints(numbers), *load.options()]
         command += ["--seed", str(load.seed), "--processes", str(load.processes)]
         if not load.retry_writes:
             command.append("--no-retry-writes")
+        if load.through_all_nodes:
+            return [*command, "--route", "any"]
         return [*command, "--route", load.route] if load.route and load.driver == "generator" else command
 
     def _run(self, *arguments: str) -> str:
@@ -136,14 +155,40 @@ class Raft(Mode):
     title = "Raft mode"
     reads = "linearizable (ReadIndex)"
     mode = "raft"
-    election_s = (Timing().election_s, 2 * Timing().election_s)
+    election_s: ClassVar[tuple[float, float]] = (Timing().election_s, 2 * Timing().election_s)
+
+    @classmethod
+    def with_election_timeout(cls, seconds: float, name: str = "", title: str = "") -> "type[Raft]":
+        """Return this system with another election timeout, and optionally under another name."""
+        changes = {"election_s": (seconds, 2 * seconds), "name": name or cls.name, "title": title or cls.title}
+        return type(cls.__name__, (cls,), changes)
+
+    def configuration(self) -> dict[str, Any]:
+        return super().configuration() | {"election_timeout_s": self.election_s[0]}
+
+    def election_setting(self, layout: Layout) -> float | None:
+        # An election between regions could not finish within a timeout that was chosen for one network.
+        seconds = max(self.election_s[0], Timing().election_s) if layout.round_trip_s else self.election_s[0]
+        return None if seconds == Timing().election_s else seconds
+
+    def _states(self, numbers: Sequence[int] = ()) -> dict[int, dict[str, Any]]:
+        """Return the Raft state of each node that answers. Starting a command for this would disturb a sample."""
+
+        async def ask() -> list[dict[str, Any]]:
+            endpoints = self.endpoints(numbers or self.numbers())
+            # These arguments keep the client from using the environment's login, and from calling the other nodes.
+            async with connect(endpoints, timeout=_STATUS_S_MAX, discover=False, tls=False, user="") as kv:
+                return await kv.status()
+
+        with contextlib.suppress(PaxosKVError):
+            return {int(node["node"]): node["raft"] for node in asyncio.run(ask()) if "raft" in node}
+        return {}
 
     def leader(self) -> int | None:
-        with contextlib.suppress(ValueError, AttributeError):  # The command failed.
-            for node in json.loads(self._run("status", "--json", "--timeout", "2")):
-                if node.get("raft", {}).get("role") == "leader":
-                    return int(node["node"])
-        return None
+        return next((number for number, state in self._states().items() if state["role"] == "leader"), None)
+
+    def term(self, numbers: Sequence[int]) -> int | None:
+        return max((int(state["term"]) for state in self._states(numbers).values()), default=None)
 
     def move_leader(self, number: int) -> None:
         self._run("raft", "transfer", "--to", str(number))

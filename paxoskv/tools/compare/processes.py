@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 _SETPRIV: Final = ("setpriv", "--pdeathsig", "KILL")
+LOOPBACK: Final = "127.0.0.1"
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
@@ -52,11 +53,14 @@ def loopback_bytes() -> int:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment without paxoskv's variables, which may name a real cluster's data or credentials."""
+    """Return the environment without paxoskv's variables, which may name a real cluster's data or credentials.
+
+    Proxy settings are left out too, because etcd and its client would send their traffic to the proxy.
+    """
     return {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith("PAXOSKV_") or name == "PAXOSKV_IO_URING"
+        if name == "PAXOSKV_IO_URING" or not (name.startswith("PAXOSKV_") or name.lower().endswith("_proxy"))
     }
 
 
@@ -82,10 +86,10 @@ def output(command: Sequence[str]) -> str:
         raise Missing(f"{command[0]}: {error}") from None
 
 
-def ask(port: int, request: bytes, end: bytes = b"") -> bytes:
+def ask(port: int, request: bytes, end: bytes = b"", host: str = LOOPBACK) -> bytes:
     """Send a request on a new connection, and read up to `end` or until the connection closes."""
     answer = b""
-    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1.0) as connection:
+    with contextlib.suppress(OSError), socket.create_connection((host, port), timeout=1.0) as connection:
         connection.sendall(request)
         while (data := connection.recv(65_536)) and not (end and end in answer + data):
             answer += data
@@ -93,6 +97,6 @@ def ask(port: int, request: bytes, end: bytes = b"") -> bytes:
     return answer
 
 
-def answers_redis(port: int) -> bool:
+def answers_redis(port: int, host: str = LOOPBACK) -> bool:
     """Whether a Redis GET succeeds."""
-    return ask(port, b"*2\r\n$3\r\nGET\r\n$5\r\nprobe\r\n", b"\r\n").startswith(b"$")
+    return ask(port, b"*2\r\n$3\r\nGET\r\n$5\r\nprobe\r\n", b"\r\n", host).startswith(b"$")

@@ -66,6 +66,7 @@ class Results:
         """Remove what an earlier attempt at the trial recorded."""
         self.records = [each for each in self.records if _trial_of(each) != (scenario, system, repeat)]
         self.failures = [each for each in self.failures if _trial_of(each) != (scenario, system, repeat)]
+        self.done = [each for each in self.done if _trial_of(each) != (scenario, system, repeat)]
 
     @property
     def has_old_methods(self) -> bool:

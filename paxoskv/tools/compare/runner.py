@@ -1,16 +1,17 @@
 """Runs every scenario on every system, round after round, and collects the results."""
 
 import dataclasses
+import itertools
 import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from paxoskv.tools.compare import interference, machine
+from paxoskv.tools.compare import drift, interference, machine
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.results import Point, Results
@@ -31,6 +32,7 @@ class Part(NamedTuple):
     rounds: int
     point: Point
     """Selects the samples that have these parameters."""
+    first_round: int = 0
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -45,7 +47,7 @@ class Plan:
     """The nodes' data goes into a temporary subdirectory of this one."""
     workload: Load = _WORKLOAD
     minutes: float | None = None
-    """No trial starts after this time."""
+    """No round of a scenario starts after this time."""
     exhaustive: bool = False
     """Also run the scenarios that a system skips by default."""
     reuses_clusters: bool = False
@@ -61,7 +63,9 @@ class Plan:
         return [
             each.point
             for each in parts
-            if each.scenario == scenario.name and system.name in each.systems and repeat < each.rounds
+            if each.scenario == scenario.name
+            and system.name in each.systems
+            and each.first_round <= repeat < each.rounds
         ]
 
     def why_excluded(self, scenario: Scenario, system: type[System]) -> str | None:
@@ -81,7 +85,12 @@ class ScheduledTrial(NamedTuple):
     system: type[System]
 
     def __str__(self) -> str:
-        return f"{self.scenario.name}, {self.system.name}, round {self.repeat + 1}"
+        return name_trial(self.scenario.name, self.system.name, self.repeat)
+
+
+def name_trial(scenario: str, system: str, repeat: int) -> str:
+    """Return a trial's name in `Results.skipped`."""
+    return f"{scenario}, {system}, round {repeat + 1}"
 
 
 def schedule(plan: Plan, results: Results) -> list[ScheduledTrial]:
@@ -120,7 +129,7 @@ def new_results(plan: Plan, show: Callable[[str], None] = lambda _: None) -> Res
 
 
 def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callable[[], None] = lambda: None) -> None:
-    """Add the plan's missing trials to `results`, calling `save` after each. They stay valid after an interrupt."""
+    """Add the plan's missing trials to `results`, calling `save` between them. They stay valid after an interrupt."""
     wanted = [each for each in plan.systems if plan.exhaustive or plan.parts or each.scenarios != frozenset()]
     plan = dataclasses.replace(plan, systems=[each for each in wanted if _install(plan, results, each, show)])
     steps = schedule(plan, results)
@@ -133,20 +142,46 @@ def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callabl
     try:
         with ExitStack() as stack:
             warm = WarmClusters(_temporary_folder(stack, plan.folder), stack, plan.reuses_clusters, {})
-            for index, step in enumerate(steps, 1):
-                save()
+            positions = {step: f"{index}/{len(steps)}" for index, step in enumerate(steps, 1)}
+            for _, round_steps in itertools.groupby(steps, lambda step: (step.scenario, step.repeat)):
                 if plan.minutes is not None and time.monotonic() - began > plan.minutes * 60:
                     break
-                _run_trial(plan, results, step, warm, show, f"{index}/{len(steps)}")
-                results.skipped.remove(str(step))
+                for attempt, step in _attempts(plan, results, list(round_steps)):
+                    if attempt > 1:
+                        show(f"{positions[step]} repeating {step}, because the machine's speed changed")
+                        results.skipped.append(str(step))
+                    results.discard(step.scenario.name, step.system.name, step.repeat)
+                    save()
+                    _run_trial(plan, results, step, warm, show, positions[step], attempt)
+                    results.skipped.remove(str(step))
     finally:
         results.complete = bool(results.records) and not results.failures and not results.skipped
         results.about["ended"] = _now()
         save()
 
 
+def _attempts(plan: Plan, results: Results, steps: list[ScheduledTrial]) -> Iterator[tuple[int, ScheduledTrial]]:
+    """Yield the trials of one round, and then again those during which the machine had another speed.
+
+    If that does not help, the speed has changed for good, so the last attempt repeats the whole round.
+    """
+    pending = steps
+    for attempt in range(1, 1 + (1 if plan.pace.quick else drift.ATTEMPTS_MAX)):
+        yield from ((attempt, step) for step in pending)
+        disturbed = drift.disturbed_systems(results, steps[0].scenario.name, steps[0].repeat)
+        pending = [step for step in steps if step.system.name in disturbed]
+        if pending and attempt == drift.ATTEMPTS_MAX - 1:
+            pending = steps
+
+
 def _run_trial(
-    plan: Plan, results: Results, step: ScheduledTrial, warm: WarmClusters, show: Callable[[str], None], position: str
+    plan: Plan,
+    results: Results,
+    step: ScheduledTrial,
+    warm: WarmClusters,
+    show: Callable[[str], None],
+    position: str,
+    attempt: int,
 ) -> None:
     system = step.system()
     identity = {"scenario": step.scenario.name, "system": system.name, "repeat": step.repeat}
@@ -157,9 +192,9 @@ def _run_trial(
     def show_progress(text: str) -> None:
         show(f"{position} {step.scenario.name}, {system.title}, round {step.repeat + 1}: {text}")
 
-    results.discard(step.scenario.name, system.name, step.repeat)
     show_progress("starting")
     points = plan.points(step.scenario, step.system, step.repeat)
+    work_before_ms = machine.fixed_work_ms()
     began, other_cpu_s = time.monotonic(), interference.other_cpu_s()
     try:
         with ExitStack() as stack:
@@ -169,7 +204,8 @@ def _run_trial(
             step.scenario.run(trial)
         seconds = time.monotonic() - began
         share = interference.share_since(other_cpu_s, seconds)
-        results.done.append(identity | {"seconds": round(seconds, 1), "other_cpu_share": share})
+        conditions = {"other_cpu_share": share, "fixed_work_ms": [work_before_ms, machine.fixed_work_ms()]}
+        results.done.append(identity | {"seconds": round(seconds, 1), "attempt": attempt, **conditions})
         if interference.is_busy(share):
             show_progress(f"warning: other programs used {share:.0%} of the CPU")
     except _TRIAL_ERRORS as error:

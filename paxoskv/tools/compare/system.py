@@ -33,6 +33,12 @@ class Layout:
     """paxoskv's `--cache-bytes`, or empty for its default. Other systems ignore it."""
     zones: int = 0
     """The number of zones over which a sharded cluster's nodes are divided in order, as over hosts. 0 means none."""
+    addresses: Mapping[int, str] = field(default_factory=dict)
+    """The IP addresses of nodes that have a host of their own. Only paxoskv and etcd support this."""
+
+    def address(self, number: int) -> str:
+        """Return the IP address on which a node listens."""
+        return self.addresses.get(number, processes.LOOPBACK)
 
 
 class Shard(NamedTuple):
@@ -113,6 +119,10 @@ class System(ABC):
         """Return the current leader, if any."""
         return None
 
+    def term(self, numbers: Sequence[int]) -> int | None:
+        """Return the highest election term among these nodes, or None if the system does not report one."""
+        return None
+
     def move_leader(self, number: int) -> None:  # noqa: B027
         """Transfer leadership, if the system can."""
 
@@ -120,7 +130,7 @@ class System(ABC):
         """Return the leader, waiting out an election. Returns None only for a leaderless system."""
         if self.election_s is None:
             return None
-        deadline = time.monotonic() + 10 * self.election_s[1]
+        deadline = time.monotonic() + 10 * max(1.0, self.election_s[1])
         while (leader := self.leader()) is None:
             if time.monotonic() > deadline:
                 raise Missing(f"{self.name}: no leader was elected")

@@ -30,10 +30,13 @@ def has_nodes_in(folder):
 def test_every_scenario_compares_both_modes(tmp_path):
     # Variables that are meant for another cluster must not reach these.
     environment = os.environ | {"PAXOSKV_DATA": str(tmp_path / "real"), "PAXOSKV_TLS_CA": "missing.pem"}
-    done = subprocess.run([*SHORT, "--json"], cwd=tmp_path, env=environment, capture_output=True, text=True)
+    command = [*SHORT, "--json", "--election-timeout", "300ms"]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
     assert {each["scenario"] for each in found["verdict"]} == {each.title for each in scenarios.ALL.values()}
+    assert len(found["conclusion"]) == 9
+    assert found["about"]["systems"]["raft"]["election_s"] == [0.3, 0.6]
     assert {each["point"].get("nodes") for each in found["records"]} == {None, 3, 6, 9}
     assert {each["build"] for each in found["about"]["systems"].values()} == {"interpreted"}
     for record in found["records"]:
@@ -66,6 +69,7 @@ def test_nodes_end_with_the_command_and_ctrl_c_still_reports(tmp_path, ending):
         ("--html", "missing/out.html"),
         ("--scenario", "weather"),
         ("--scan-length", "5"),
+        ("--election-timeout", "10ms"),
     ],
 )
 def test_invalid_options_are_refused_before_anything_starts(arguments):

@@ -8,7 +8,7 @@ import pytest
 from rich.console import Console
 
 from paxoskv.tools.compare import runner, scenarios
-from paxoskv.tools.compare.report import content, page, svg, terminal, verdict
+from paxoskv.tools.compare.report import conclusion, content, page, svg, terminal, verdict
 from paxoskv.tools.compare.scenario import Pace
 from paxoskv.tools.compare.scenarios.failure import measure_outage
 from paxoskv.tools.compare.tables import Cell
@@ -67,28 +67,80 @@ def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner)
 @pytest.mark.parametrize(
     ("paxos", "raft", "text"),
     [
-        ([100, 100, 300], [200, 400, 400], "0.50 (0.25\N{EN DASH}0.75), wins"),
-        ([100, 100, 800], [200, 400, 400], "0.50 (0.25\N{EN DASH}2.00), undecided"),
+        ([100, 100, 300], [200, 400, 400], "2.00 (1.33\N{EN DASH}4.00), wins"),
+        ([100, 100, 800], [200, 400, 400], "2.00 (0.50\N{EN DASH}4.00), undecided"),
         ([0, 10, 0], [500, 500, 500], "0 against 500, wins"),
         ([500, 500, 500], [0, 10, 0], "500 against 0, loses"),
         ([0, 0, 0], [0, 0, 0], "0 against 0, ties"),
-        ([10, 10, 10], [20, 20, 20], "0.50, ties"),
-        ([None, 100, 200, 300, 1], [1, 200, 400, 600], "0.50, wins"),
-        ([None, 100, 200], [1, 200, 400], "0.50, undecided"),
-        ([100], [200], "0.50"),
+        ([10, 10, 10], [20, 20, 20], "2.00, ties"),
+        ([None, 100, 200, 300, 1], [1, 200, 400, 600], "2.00, wins"),
+        ([None, 100, 200], [1, 200, 400], "2.00, undecided"),
+        ([100], [200], "2.00"),
     ],
 )
 def test_the_summary_pairs_rounds_and_respects_zeros_and_the_resolution(results, paxos, raft, text):
     sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", paxos, raft)
-    assert verdict.summary(sections).rows == [["Node failure: outage in ms (lower is better)", "node paused", text]]
+    assert verdict.summary(sections).rows == [["Node failure: outage in ms", "node paused", text]]
     assert "Raft mode 0.4 to 0.8 s" in sections[0].notes[0]
 
 
-def test_one_round_ends_with_its_ratios_and_names_no_winner(results):
+@pytest.mark.parametrize(("count", "dropped"), [(1, 0), (5, 0), (7, 0), (8, 1), (11, 2), (20, 5), (25, 7)])
+def test_the_interval_is_that_of_the_sign_test(count, dropped):
+    assert verdict.Interval.of(range(count))[1:] == (dropped, count - 1 - dropped)
+
+
+@pytest.mark.parametrize(
+    ("paxos", "outcome"),
+    [
+        ([88, 95, 97, 104, 112], "ties"),
+        ([70, 95, 97, 104, 112], "undecided"),
+        ([70, 92, 95, 96, 97, 104, 112, 140], "ties"),
+        ([70, 80, 85, 86, 87, 88, 95, 140], "loses"),
+    ],
+)
+def test_more_rounds_decide_what_outliers_left_open(paxos, outcome):
+    assert verdict.compare(dict(enumerate(paxos)), dict.fromkeys(range(8), 100), "higher").outcome == outcome
+
+
+def test_the_json_keeps_the_plain_ratio_beside_the_advantage(results):
+    [finding] = verdict.findings(add(results, "clients", WRITES, "p99_ms", [10, 10, 10], [40, 40, 40]))
+    assert (finding.ratio["median"], finding.advantage["median"]) == (0.25, 4.0)
+
+
+def printed(results, sections, **options):
     results.about["machine"]["other_cpu_share"] = 0.0
     console = Console(file=io.StringIO(), width=200)
-    terminal.render(console, results, add(results, "clients", WRITES, "ops_per_s", [900], [100]))
-    text = console.file.getvalue()
+    terminal.render(console, results, sections, **options)
+    return console.file.getvalue()
+
+
+def test_the_conclusion_groups_situations_by_outcome_with_all_ratios_pointing_one_way(results):
+    add(results, "clients", WRITES | {"clients": 256}, "ops_per_s", [800] * 3, [1000] * 3)
+    add(results, "failure", {"fault": "kill"}, "nobody_ms", [0] * 3, [20] * 3)
+    add(results, "failure", {"fault": "pause"}, "nobody_ms", [50] * 3, [500] * 3)
+    add(results, "throttled", {"rate": 1000}, "p99_ms", [15] * 3, [60] * 3)
+    add(results, "more-nodes", {"nodes": 9}, "estimated_ops_per_s", [900] * 3, [])
+    add(results, "more-nodes", {"nodes": 3}, "separate_ops_per_s", [], [900] * 3, separate_clusters=3)
+    assert [[row[0], *row[2:]] for row in conclusion.rows(conclusion.of_modes(results))] == [
+        ["wins", "50", "500", "10"],
+        ["", "15", "60", "4.00"],
+        ["ties", "0", "20", ""],
+        ["loses", "800", "1,000", "0.80"],
+        ["is not the cause", "900", "900", "1.00, ties"],
+    ]
+
+
+def test_the_report_ends_with_the_conclusion_and_has_the_rest_on_request(results):
+    add(results, "clients", WRITES, "ops_per_s", [1] * 3, [1] * 3, errors={"unavailable": 7})
+    sections = add(results, "throttled", {"rate": 1000}, "p99_ms", [15] * 3, [60] * 3)
+    brief, full = (printed(results, sections, with_details=each) for each in (False, True))
+    assert full.split()[-3:] == ["15", "60", "4.00"]
+    assert ("Writes per second" in brief, "Writes per second" in full) == (False, True)
+    assert all(each in brief for each in ("4.00", "--details", "timeout is 400 ms", "Paxos mode 21, Raft mode 21"))
+
+
+def test_a_run_without_a_conclusion_prints_its_tables_and_one_round_names_no_winner(results):
+    text = printed(results, add(results, "clients", WRITES, "ops_per_s", [900], [100]), with_details=False)
     assert text.split()[-3:] == ["16", "clients", "9.00"]
     assert "name no winner" in text
     assert "own connections" not in text

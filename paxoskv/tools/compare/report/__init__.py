@@ -1,1 +1,1 @@
-"""Reports. `content` and `verdict` decide what a report says, and the other modules format it."""
+"""Reports. `content`, `verdict` and `conclusion` decide what a report says, and the other modules format it."""

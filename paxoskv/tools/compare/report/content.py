@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from paxoskv.tools.compare import interference
+from paxoskv.tools.compare import drift, interference
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario
 from paxoskv.tools.compare.tables import FilledTable, count_of, fill
@@ -54,7 +54,7 @@ def describe_run(results: Results, *, names_build: bool = True) -> str:
         f"(fdatasync: {machine['fdatasync_ms']:g} ms) and loopback, on Python {machine['python']}. "
         f"{_describe_builds(results) if names_build else ''}"
         f"Unless noted, a cluster has three nodes, and the workload is {results.workload.describe()}. "
-        f"Samples last {options['seconds']:g} s. {_describe_other_load(results)}"
+        f"Samples last {options['seconds']:g} s. {_describe_other_load(results)}{drift.describe(results)}"
     )
     rounds = 1 + max((record["repeat"] for record in results.records), default=0)
     if rounds == 1:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from typing import Final
 
-from paxoskv.tools.compare.report import content, svg, verdict
+from paxoskv.tools.compare.report import conclusion, content, svg, verdict
 from paxoskv.tools.compare.report.content import Section
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import FilledTable, format_number
@@ -23,7 +23,7 @@ svg { max-width: 100%; min-width: 520px }
 table { border-collapse: collapse; width: 100%; font-variant-numeric: tabular-nums }
 caption { text-align: left; font-weight: bold; padding: .3em .6em }
 th, td { padding: .3em .6em; border-bottom: 1px solid #e3e3e3; text-align: right; font-weight: normal }
-th:first-child { text-align: left }
+th:first-child, .text th:nth-child(2) { text-align: left }
 small { color: #666 }
 </style>
 <h1>Paxos compared with Raft</h1>"""
@@ -36,21 +36,28 @@ def render(results: Results, sections: Sequence[Section]) -> str:
     for heading, lines in opening.items():
         if lines:
             parts += [_element("h2", heading), f"<ul>{_elements('li', lines)}</ul>"]
-    if summary := verdict.summary(sections):
-        rows = [
-            _elements("th", summary.head),
-            *[_element("th", row[0]) + _elements("td", row[1:]) for row in summary.rows],
-        ]
-        table = f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
-        parts += [_element("h2", "Summary"), _element("p", summary.rule), f"<figure>{table}</figure>"]
-    method = f"{results.about['began']}. {content.describe_run(results)}"
-    parts += [_element("h2", "Method"), _element("p", method)]
+    if found := conclusion.of_modes(results):
+        parts += [_element("h2", conclusion.TITLE), _element("p", conclusion.explain(results, found))]
+        parts.append(_text_table(conclusion.HEAD, conclusion.rows(found)))
     for scenario, tables, notes in sections:
         parts += [_element("h2", scenario.title), _elements("p", [scenario.method, *notes])]
         for filled in tables:
             plot = svg.plot(filled, list(results.about["systems"])) if filled.table.plot else ""
             parts.append(f"<figure>{plot}{_table(filled)}</figure>")
+    if summary := verdict.summary(sections):
+        parts += [
+            _element("h2", "All comparisons"),
+            _element("p", summary.rule),
+            _text_table(summary.head, summary.rows),
+        ]
+    parts += [_element("h2", "Method"), _element("p", f"{results.about['began']}. {content.describe_run(results)}")]
     return "\n".join([*parts, "</html>\n"])
+
+
+def _text_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Format a table whose first two columns describe the row."""
+    lines = [_elements("th", head), *[_elements("th", row[:2]) + _elements("td", row[2:]) for row in rows]]
+    return f"""<figure><table class="text">{"".join(f"<tr>{line}</tr>" for line in lines)}</table></figure>"""
 
 
 def _table(filled: FilledTable) -> str:

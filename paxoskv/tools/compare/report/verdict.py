@@ -13,25 +13,51 @@ from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.report.content import Section
 from paxoskv.tools.compare.tables import Cell, format_number
 
-_RATIO_MIN: Final = 1.1
-_ROUNDS_MIN: Final = 3
-# Fewer rounds agree by chance too often, so each of them must be beyond the margin.
+_MARGIN: Final = 1.1
+"""A smaller advantage is a tie, however certain it is."""
+_TIE_MARGIN: Final = 1.25
+"""A tie is claimed only if the rounds rule out an advantage of this size."""
+_CONFIDENCE: Final = 0.9
+ROUNDS_MIN: Final = 3
+# Fewer rounds give no interval with that confidence, so each of them must be beyond the margin.
 _ROUNDS_FOR_MEDIAN: Final = 5
-# Without exceptions, more rounds would decide less. Seven of eight are about as rare by chance as five of five.
-_ROUNDS_PER_EXCEPTION: Final = 8
-RULE: Final = (
-    "Each ratio divides Paxos mode's figure by the other system's in the same round. Paxos mode wins or loses if the "
-    f"median is beyond a factor of {_RATIO_MIN:g} and all rounds agree, with one exception allowed per "
-    f"{_ROUNDS_PER_EXCEPTION} rounds. With fewer than {_ROUNDS_FOR_MEDIAN} rounds, each must be beyond that factor. "
-    "It ties if every round is within that factor or the measurement's resolution. "
-    f"Anything else is undecided, as are fewer than {_ROUNDS_MIN} rounds. By chance alone, three rounds agree one time "
-    "in 4, and five one time in 16."
+ADVANTAGE: Final = (
+    "The advantage is how many times better Paxos mode did than the other system in the same round, so above 1 always "
+    "favours Paxos mode."
 )
-_TOO_FEW_ROUNDS: Final = (
-    f"Fewer than {_ROUNDS_MIN} rounds cannot tell a difference from noise, so these ratios name no winner. "
-    f"Use `--repeat {_ROUNDS_MIN}` or more."
+RULE: Final = (
+    f"{ADVANTAGE} It is the median over the rounds, with a {_CONFIDENCE:.0%} confidence interval (sign test) in "
+    f"parentheses. Paxos mode wins or loses if the median is beyond a factor of {_MARGIN:g} and the interval excludes "
+    f"1. It ties if the median is within that factor and the interval within {_TIE_MARGIN:g}, or if the differences "
+    f"are within the measurement's resolution. With fewer than {_ROUNDS_FOR_MEDIAN} rounds, the interval is their "
+    f"range, and a win or loss needs all of it beyond {_MARGIN:g}. Anything else is undecided, as are fewer than "
+    f"{ROUNDS_MIN} rounds."
+)
+TOO_FEW_ROUNDS: Final = (
+    f"Fewer than {ROUNDS_MIN} rounds cannot tell a difference from noise, so these figures name no winner. "
+    f"Use `--repeat {ROUNDS_MIN}` or more."
 )
 Outcome = Literal["wins", "ties", "loses", "undecided"]
+
+
+class Interval(NamedTuple):
+    """A median, and its confidence interval."""
+
+    median: float
+    low: float
+    high: float
+
+    @classmethod
+    def of(cls, values: Sequence[float]) -> "Interval":
+        """Assume nothing about the distribution: each value lies above the true median as often as a coin shows heads.
+
+        The interval drops the same number of values at each end. It then misses the true median only if no more than
+        that many values lie on one side of it. With too few values to drop any, the interval is their range.
+        """
+        ordered, count, dropped = sorted(values), len(values), 0
+        while 2 * sum(math.comb(count, heads) for heads in range(dropped + 2)) / 2**count <= 1 - _CONFIDENCE:
+            dropped += 1
+        return cls(statistics.median(ordered), ordered[dropped], ordered[-1 - dropped])
 
 
 class Comparison(NamedTuple):
@@ -41,19 +67,22 @@ class Comparison(NamedTuple):
     rival: float
     rounds: int
     ratio: Cell | None
-    """None if a figure was zero in some round."""
+    """Paxos mode's figure over the rival's. None if a figure was zero in some round."""
+    advantage: Interval | None
+    """The same ratio, inverted where lower is better."""
     outcome: Outcome
 
     def __str__(self) -> str:
-        if self.ratio is None:
+        if self.advantage is None:
             text = f"{format_number(self.paxos)} against {format_number(self.rival)}"
         else:
-            median, low, high = map(_format_ratio, (self.ratio.median, self.ratio.low, self.ratio.high))
+            median, low, high = map(format_ratio, self.advantage)
             text = median if low == high else f"{median} ({low}\N{EN DASH}{high})"
         return text if self.rounds == 1 else f"{text}, {self.outcome}"
 
 
-def _format_ratio(ratio: float) -> str:
+def format_ratio(ratio: float) -> str:
+    """Show two decimals, or more for a small ratio."""
     if ratio < 0.1:
         return f"{ratio:.2g}"
     return f"{ratio:.2f}" if ratio < 10 else format_number(ratio)
@@ -66,27 +95,34 @@ def compare(
     pairs = [(value, rival[repeat]) for repeat, value in paxos.items() if repeat in rival]
     if not pairs:
         return None
-    ratio = Cell.of([ours / theirs for ours, theirs in pairs]) if all(map(all, pairs)) else None
-    swapped = [(theirs, ours) for ours, theirs in pairs]
-    outcome: Outcome = "undecided"
-    if len(pairs) >= _ROUNDS_MIN:
-        if _first_is_higher(pairs, resolution):
-            outcome = "wins" if better == "higher" else "loses"
-        elif _first_is_higher(swapped, resolution):
-            outcome = "loses" if better == "higher" else "wins"
-        elif not any(_first_is_higher([pair], resolution) for pair in pairs + swapped):
-            outcome = "ties"
+    # In each of these, the first figure is the higher one if Paxos mode did better.
+    oriented = pairs if better == "higher" else [(theirs, ours) for ours, theirs in pairs]
+    factors = Interval.of([first / second if second else math.inf if first else 1.0 for first, second in oriented])
+    differences = Interval.of([first - second for first, second in oriented])
+    has_zero = not all(map(all, pairs))
     our_median, their_median = map(statistics.median, zip(*pairs, strict=True))
-    return Comparison(our_median, their_median, len(pairs), ratio, outcome)
-
-
-def _first_is_higher(pairs: Sequence[tuple[float, float]], resolution: float) -> bool:
-    ratios = [first / second if second else math.inf for first, second in pairs]
-    return (
-        sum(first <= second for first, second in pairs) <= len(pairs) // _ROUNDS_PER_EXCEPTION
-        and statistics.median(first - second for first, second in pairs) > resolution
-        and (statistics.median(ratios) if len(pairs) >= _ROUNDS_FOR_MEDIAN else min(ratios)) > _RATIO_MIN
+    return Comparison(
+        our_median,
+        their_median,
+        len(pairs),
+        None if has_zero else Cell.of([ours / theirs for ours, theirs in pairs]),
+        None if has_zero else factors,
+        _decide(factors, differences, resolution, len(pairs)),
     )
+
+
+def _decide(factors: Interval, differences: Interval, resolution: float, rounds: int) -> Outcome:
+    if rounds < ROUNDS_MIN:
+        return "undecided"
+    at_least, at_most = (factors.median,) * 2 if rounds >= _ROUNDS_FOR_MEDIAN else (factors.low, factors.high)
+    if factors.low > 1 and at_least > _MARGIN and differences.median > resolution:
+        return "wins"
+    if factors.high < 1 and at_most < 1 / _MARGIN and differences.median < -resolution:
+        return "loses"
+    is_close = (
+        1 / _MARGIN <= factors.median <= _MARGIN and 1 / _TIE_MARGIN <= factors.low <= factors.high <= _TIE_MARGIN
+    )
+    return "ties" if is_close or -resolution <= differences.low <= differences.high <= resolution else "undecided"
 
 
 class _Case(NamedTuple):
@@ -95,7 +131,6 @@ class _Case(NamedTuple):
     scenario: str
     figure: str
     label: str
-    better: Literal["higher", "lower"]
     against: dict[str, Comparison]
 
 
@@ -112,7 +147,7 @@ def _cases(sections: Iterable[Section], paxos: str, rivals: Iterable[str]) -> It
                     if (found := compare(figures.get(paxos, {}), figures.get(name, {}), table.better, table.resolution))
                 }
                 if against:
-                    yield _Case(section.scenario.title, table.title, column.label, table.better, against)
+                    yield _Case(section.scenario.title, table.title, column.label, against)
 
 
 class Finding(NamedTuple):
@@ -126,21 +161,22 @@ class Finding(NamedTuple):
     winner: str | None
     outcome: Outcome
     ratio: dict[str, float] | None
+    advantage: dict[str, float] | None
 
 
 def findings(sections: Iterable[Section]) -> list[Finding]:
     """Compare the modes in every column that counts and has both."""
     found = []
-    for scenario, figure, label, _, against in _cases(sections, Leaderless.name, [Raft.name]):
+    for scenario, figure, label, against in _cases(sections, Leaderless.name, [Raft.name]):
         each = against[Raft.name]
         winner = {"wins": Leaderless.mode, "loses": Raft.mode}.get(each.outcome)
-        ratio = each.ratio._asdict() if each.ratio else None
-        found.append(Finding(scenario, figure, label, each.paxos, each.rival, winner, each.outcome, ratio))
+        ratio, advantage = (part._asdict() if part else None for part in (each.ratio, each.advantage))
+        found.append(Finding(scenario, figure, label, each.paxos, each.rival, winner, each.outcome, ratio, advantage))
     return found
 
 
 class Summary(NamedTuple):
-    """The table of ratios, and the rule by which to read it."""
+    """The table of all advantages, and the rule by which to read it."""
 
     rule: str
     head: list[str]
@@ -150,17 +186,17 @@ class Summary(NamedTuple):
 def summary(
     sections: Sequence[Section], paxos: str = Leaderless.name, rivals: Sequence[str] = (Raft.name,)
 ) -> Summary | None:
-    """Tabulate the ratios of the system `paxos` to each rival that was measured. Returns None if there are none."""
+    """Tabulate the advantages of the system `paxos` over each rival. Returns None if none was measured."""
     cases = list(_cases(sections, paxos, rivals))
     if not cases:
         return None
     titles = {row.system: row.title for section in sections for filled in section.tables for row in filled.rows}
     measured = [name for name in rivals if any(name in case.against for case in cases)]
     rows, previous = [], ""
-    for scenario, figure, label, better, against in cases:
-        subject = f"{scenario}: {figure[0].lower()}{figure[1:]}" + (" (lower is better)" if better == "lower" else "")
+    for scenario, figure, label, against in cases:
+        subject = f"{scenario}: {figure[0].lower()}{figure[1:]}"
         rows.append(["" if subject == previous else subject, label, *[str(against.get(name, "")) for name in measured]])
         previous = subject
     rounds = max(each.rounds for case in cases for each in case.against.values())
-    head = [titles[paxos], "Case", *[f"Over {titles[name]}" for name in measured]]
-    return Summary(RULE if rounds >= _ROUNDS_MIN else _TOO_FEW_ROUNDS, head, rows)
+    head = [titles[paxos], "Case", *[f"Advantage over {titles[name]}" for name in measured]]
+    return Summary(RULE if rounds >= ROUNDS_MIN else TOO_FEW_ROUNDS, head, rows)

@@ -6,11 +6,21 @@ from paxoskv.tools.compare.scenario import Scenario
 from paxoskv.tools.compare.scenarios.failure import Failure
 from paxoskv.tools.compare.scenarios.hot_key import HotKey
 from paxoskv.tools.compare.scenarios.more_nodes import MoreNodes
+from paxoskv.tools.compare.scenarios.throttled import Throttled
 from paxoskv.tools.compare.scenarios.throughput import PublicClient, ServerCapacity
 from paxoskv.tools.compare.scenarios.transfer import Transfer
 from paxoskv.tools.compare.scenarios.wide_area import WideArea
 
 ALL: Final[dict[str, Scenario]] = {
     each.name: each
-    for each in (PublicClient(), ServerCapacity(), HotKey(), Transfer(), Failure(), WideArea(), MoreNodes())
+    for each in (
+        PublicClient(),
+        ServerCapacity(),
+        HotKey(),
+        Transfer(),
+        Failure(),
+        Throttled(),
+        WideArea(),
+        MoreNodes(),
+    )
 }

@@ -10,6 +10,7 @@ from paxoskv.tools.compare.tables import Column, Table
 
 _CLIENTS: Final = 16
 _OPERATIONS: Final = {"rmw": "read-and-swap loop", "incr": "server-side increment"}
+ALL_NODES: Final = {"op": "put", "through": "all nodes"}
 
 
 class HotKey(Scenario):
@@ -18,9 +19,10 @@ class HotKey(Scenario):
     method = (
         f"{_CLIENTS} tasks update one key through the client library. The read-and-swap loop is the same on every "
         "system: read, write if unchanged, and repeat at once on a conflict. A server-side increment needs no loop, "
-        "so compare within a column only."
+        "so compare within a column only. For the puts, the tasks are divided among all nodes, so that several nodes "
+        "compete for the key in Paxos mode."
     )
-    samples, other_s = (2, 2), (3.0, 2.0)
+    samples, other_s = (3, 3), (3.0, 2.0)
 
     def run(self, trial: Trial) -> None:
         load = Load(_CLIENTS, keys=1, distribution="one-key", driver="client")
@@ -30,7 +32,10 @@ class HotKey(Scenario):
                 found = trial.sample({"op": op, "clients": _CLIENTS}, replace(load, op=op, prefix=f"hot-{op}/"))
                 if not found.get("counter", {}).get("correct", True):
                     raise LoadFailed(f"the counter does not match the acknowledged increments: {found['counter']}")
+        if trial.system.nodes_max > 1:
+            trial.sample(ALL_NODES | {"clients": _CLIENTS}, replace(load, prefix="hot-put/", through_all_nodes=True))
 
     def tables(self, results: Results) -> list[Table]:
         columns = [Column(label, "ops_per_s", {"op": op}) for op, label in _OPERATIONS.items()]
+        columns.append(Column("puts through all nodes", "ops_per_s", ALL_NODES))
         return [Table("Updates per second", columns, "bars", "higher")]

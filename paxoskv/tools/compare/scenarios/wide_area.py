@@ -33,7 +33,7 @@ class WideArea(Scenario):
         leader = system.require_leader()
         for kind in _KINDS:
             _measure(trial, kind, leader)
-        if not trial.pace.quick and trial.wants({"best": False}):
+        if not trial.pace.quick and trial.wants({"kind": "own", "best": False}):
             system.move_leader(_WORST_LEADER)
             if (moved := system.require_leader()) != leader:
                 _measure(trial, "own", moved)

@@ -1,4 +1,4 @@
-"""A node that runs only half of the time, as under a CPU quota. Its stalls are too short to cause an election."""
+"""A node that runs only half of the time, as under a CPU quota. By default, its stalls cause no election."""
 
 import time
 from dataclasses import replace
@@ -12,7 +12,8 @@ from paxoskv.tools.compare.system import System
 from paxoskv.tools.compare.tables import Column, Table
 
 _LOAD: Final = Load(keys=1000, driver="client", fill=True, warmup_s=0.3)
-_RATES: Final = (300, 1000)
+RATE: Final = 1000
+_RATES: Final = (300, RATE)
 _STALL_S: Final = 0.05
 # The sample spans enough stalls for a percentile.
 _LONGER: Final = 2
@@ -26,12 +27,12 @@ class Throttled(Scenario):
         f"in every {_STALL_S * 2000:g}, as by a CPU quota. The sample begins with the first stall and is {_LONGER} "
         "times the usual length. Latency counts from when a write was due."
     )
-    samples, other_s = (2 * _LONGER, 2 * _LONGER), (6.0, 6.0)
+    samples, other_s = (2 * _LONGER, _LONGER), (6.0, 3.0)
     needs_replicas = needs_open_loop = True
 
     def run(self, trial: Trial) -> None:
         system, seconds = trial.system, _LONGER * trial.pace.seconds
-        for rate in (each for each in _RATES if trial.wants({"rate": each})):
+        for rate in (each for each in trial.pace.pick(_RATES, (RATE,)) if trial.wants({"rate": each})):
             trial.show(f"rate={rate}")
             trial.start()  # A used cluster may already avoid the node.
             victim = system.require_leader() or PREFERRED_NODE
