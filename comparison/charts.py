@@ -1,5 +1,6 @@
 """The charts of the README and the benchmarks page, drawn from the published run's raw results."""
 
+import itertools
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
@@ -52,47 +53,49 @@ def _legend(chart: Drawing, x: float, y: float, text: str, style: _Style, *, has
 
 def _freeze(results: Results) -> Drawing:
     """Plot each system's median round by outage, because an average of rounds would blur the end of the outage."""
-    chart = Drawing("Write latency while the busiest of three nodes freezes", _WIDTH, 400)
-    x, y, failed_y = Scale(-100, 400, 84, _WIDTH - 20), Scale(0, 250, 346, 140), 116
-    chart.axes(x, y, range(-100, 401, 100), range(0, 251, 50))
-    chart.text((4, (y.start + y.end) / 2 - 20), "ms")
-    chart.text((x.start - 8, failed_y), "all fail", "end")
-    chart.rule((x.start, failed_y), (x.end, failed_y))
-    chart.rule((x(0), failed_y - 8), (x(0), y.start), opacity=1)
-    chart.text(
-        ((x.start + x.end) / 2, 386),
-        f"When the write began, in ms after the freeze. Slowest success in each {BIN_S * 1000:g} ms.",
-        "middle",
-    )
+    chart = Drawing("Write latency when the busiest of three nodes freezes", _WIDTH, 470)
+    x = Scale(-100, 400, 56, _WIDTH - 20)
+    latency, failed = Scale(0, 200, 300, 130), Scale(0, 100, 414, 354)
+    chart.text((4, latency.end - 20), f"Slowest successful write in each {BIN_S * 1000:g} ms, in ms")
+    chart.axes(x, latency, (), range(0, 201, 50))
+    chart.text((4, failed.end - 20), "Writes that fail, %")
+    chart.axes(x, failed, range(-100, 401, 100), (0, 50, 100))
+    for scale in (latency, failed):
+        chart.rule((x(0), scale.start), (x(0), scale.end), opacity=1)
+    chart.text(((x.start + x.end) / 2, 456), "When the write began, in ms after the freeze", "middle")
     titles = {
         PAXOS: "Paxos mode, which has no election",
-        FAST_RAFT: f"Raft mode, election timeout {FAST_TIMEOUT_MS} ms",
-        FAST_ETCD: f"etcd, election timeout {FAST_TIMEOUT_MS} ms",
+        FAST_RAFT: f"Raft mode, with an election timeout of {FAST_TIMEOUT_MS} ms",
+        FAST_ETCD: f"etcd, with an election timeout of {FAST_TIMEOUT_MS} ms",
     }
-    for index, (system, title) in reversed(list(enumerate(titles.items()))):
-        samples = sorted(
-            (each["data"] for each in results.select(FROZEN.scenario, system)), key=lambda each: each["nobody_ms"]
-        )
-        if samples:
-            sample, style = samples[len(samples) // 2], _STYLES[system]
-            points = [
-                (x(ms), y(slowest) if slowest else failed_y)
-                for ms, slowest in _slowest_by_start(sample)
-                if x.low <= ms <= x.high
-            ]
-            chart.line(points, style.color, style.dashes)
-            failed = sample["errors_count"] / (LOAD.rate * FROZEN.seconds)
-            outcome = (
-                f"{failed:.0%} of the writes in the next {FROZEN.seconds:g} s fail" if failed else "no write fails"
-            )
-            _legend(chart, x.start, 42 + 22 * index, f"{title}: {outcome}", style)
+    for index, (system, title) in enumerate(titles.items()):
+        samples = [each["data"] for each in results.select(FROZEN.scenario, system)]
+        if not samples:
+            continue
+        sample, style = sorted(samples, key=lambda each: each["nobody_ms"])[len(samples) // 2], _STYLES[system]
+        _legend(chart, x.start, 40 + 20 * index, title, style)
+        bins = [each for each in _bins(sample) if x.low <= each.began_ms <= x.high]
+        # The line has a gap where no write succeeded.
+        for has_success, run in itertools.groupby(bins, lambda each: each.slowest_ms > 0):
+            if has_success:
+                chart.line([(x(each.began_ms), latency(each.slowest_ms)) for each in run], style.color, style.dashes)
+        chart.line([(x(each.began_ms), failed(each.failed_percent)) for each in bins], style.color, style.dashes)
     return chart
 
 
-def _slowest_by_start(sample: dict[str, Any]) -> list[tuple[float, float]]:
-    """Return the middle of each bin in ms after the fault, and its slowest successful call."""
-    bins = enumerate(sample["timeline"]["slowest_ms"])
-    return [(1000 * ((index + 0.5) * BIN_S - sample["fault_s"]), slowest) for index, slowest in bins]
+class _Bin(NamedTuple):
+    began_ms: float
+    """The middle of the bin, counted from the fault."""
+    slowest_ms: float
+    failed_percent: float
+
+
+def _bins(sample: dict[str, Any]) -> list[_Bin]:
+    timeline = sample["timeline"]
+    return [
+        _Bin(1000 * ((index + 0.5) * BIN_S - sample["fault_s"]), slowest, 100 * failed / (LOAD.rate * BIN_S))
+        for index, (slowest, failed) in enumerate(zip(timeline["slowest_ms"], timeline["failed"], strict=True))
+    ]
 
 
 class _Measure(NamedTuple):
@@ -192,14 +195,16 @@ def _faults(results: Results) -> Drawing:
     ticks = _decades([each.p99_ms.median for each in figures.values() if each.p99_ms])
     latency, failed = Scale(ticks[0], ticks[-1], 200, 560, True), Scale(0, 100, 620, _WIDTH - 20)
     for scale, labels, title in (
-        (latency, ticks, "p99 of successful calls, ms"),
+        (latency, ticks, "p99, ms"),
         (failed, [0, 50, 100], "Failed calls, %"),
     ):
         chart.text(((scale.start + scale.end) / 2, top - 16), title, "middle", is_bold=True)
         for tick in labels:
             chart.rule((scale(tick), top), (scale(tick), bottom))
             chart.text((scale(tick), bottom + 14), f"{tick:,g}", "middle")
-    chart.text((latency.start, bottom + 38), "Thin lines show the range of the rounds.")
+    chart.text(
+        (latency.start, bottom + 38), "Thin lines span the rounds. There is no p99 if over 1% of the calls fail."
+    )
     for row, fault in enumerate(published.MATRIX):
         middle = top + step * (row + 0.5)
         chart.text((4, middle), fault.title)

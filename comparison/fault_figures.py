@@ -1,5 +1,6 @@
 """One system's figures under one fault, over all rounds. The tables and the charts both show these."""
 
+import math
 from typing import NamedTuple
 
 from comparison.scenarios.host_faults import Fault
@@ -11,7 +12,9 @@ class FaultFigures(NamedTuple):
     """Times are medians. Counts are totals, because a median would hide what happens in few rounds."""
 
     p99_ms: Cell | None
-    """Of the calls that succeeded. None if none did."""
+    """Infinite in a round in which over 1% of the calls failed, and None if that is the median."""
+    slowest_ms: Cell | None
+    """Of the calls that succeeded."""
     outage_ms: Cell
     failed_percent: float
     elections: int | None
@@ -27,9 +30,12 @@ class FaultFigures(NamedTuple):
         if (outage := Cell.of(values("nobody_ms"))) is None:
             return None
         elections = int(sum(values("elections"))) if values("elections") else None
-        return cls(
-            Cell.of(values("p99_ms")), outage, 100 * sum(values("errors_count")) / sum(values("calls")), elections
-        )
+        # Leaving the failed calls out would give the best latency to the system that fails its slow calls.
+        samples = [each["data"] for each in results.select(fault.scenario, system)]
+        p99 = Cell.of([math.inf if each["errors_count"] > each["calls"] / 100 else each["p99_ms"] for each in samples])
+        failed_percent = 100 * sum(values("errors_count")) / sum(values("calls"))
+        is_finite = p99 is not None and math.isfinite(p99.median)
+        return cls(p99 if is_finite else None, Cell.of(values("max_ms")), outage, failed_percent, elections)
 
     @property
     def failed(self) -> str:

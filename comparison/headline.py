@@ -1,5 +1,6 @@
 """Writes the published run's tables into the README and docs/benchmarks.md, between their markers, and its charts."""
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
@@ -54,6 +55,7 @@ def blocks(results: Results) -> dict[str, dict[str, str]]:
             "scale-out": _scale_out(results),
             "others": _other_systems(results),
             "run": _describe_run(results),
+            "fault-list": _describe_faults(),
         },
     }
 
@@ -91,28 +93,37 @@ def _timeouts(results: Results) -> str:
     return _captioned(results, report.table(head, rows), _fault_rounds(results, (FROZEN, *published.CONDITIONS)))
 
 
-def _latency_and_costs(figures: FaultFigures | None, *, with_elections: bool = True) -> str:
+def _latency_and_costs(figures: FaultFigures | None) -> str:
     """Show the p99, and then only the costs that are not zero."""
     if figures is None:
         return ""
-    costs = [count_of(figures.elections, "election")] if with_elections and figures.elections else []
-    costs += [f"{figures.failed} fail"] if figures.failed_percent else []
-    latency = format_number(figures.p99_ms.median) if figures.p99_ms else "none"
-    return f"{latency} ({', '.join(costs)})" if costs else latency
+    parts = [format_number(figures.p99_ms.median)] if figures.p99_ms else []
+    parts += [f"{figures.failed} fail"] if figures.failed_percent else []
+    parts += [count_of(figures.elections, "election")] if figures.elections else []
+    return "; ".join(parts)
+
+
+def _latencies(figures: FaultFigures | None) -> str:
+    if figures is None:
+        return ""
+    p99, slowest = figures.p99_ms, figures.slowest_ms
+    parts = [f"{format_number(p99.median)} ({format_number(slowest.median)})"] if p99 and slowest else []
+    return "; ".join(parts + ([f"{figures.failed} fail"] if figures.failed_percent else []))
 
 
 def _faults(results: Results) -> str:
     titles = published.MATRIX_TITLES
     rows = [
-        [
-            fault.title,
-            *[_latency_and_costs(FaultFigures.of(results, fault, each), with_elections=False) for each in titles],
-        ]
+        [fault.title, *[_latencies(FaultFigures.of(results, fault, each)) for each in titles]]
         for fault in published.MATRIX
     ]
-    table = report.table(["p99 of successful calls, ms", *titles.values()], rows)
-    meanings = "\n".join(f"- **{each.title}** ({each.seconds:g} s). {each.description}" for each in published.MATRIX)
-    return f"{_captioned(results, table, _fault_rounds(results, published.MATRIX))}\n\n{meanings}"
+    table = report.table(["p99 (slowest call), ms", *titles.values()], rows)
+    return _captioned(results, table, _fault_rounds(results, published.MATRIX))
+
+
+def _describe_faults() -> str:
+    rows = [[each.title, each.description, f"{each.seconds:g}"] for each in published.MATRIX]
+    return report.table(["Fault", "What happens", "Seconds"], rows, text_columns=2)
 
 
 def _fault_rounds(results: Results, faults: Iterable[Fault]) -> list[int]:
@@ -128,9 +139,10 @@ def _speed(results: Results) -> str:
         [
             row.figure.title,
             *_medians(results, row, (row.paxos, (INTERPRETED,), row.raft, row.etcd)),
-            *_advantages(row.line(results)),
+            *_advantages(line),
         ]
         for row in published.SPEED
+        if (line := row.line(results))
     ]
     head = ["", "Paxos mode", "Interpreted", "Raft mode", "etcd", "Advantage over Raft mode", "Over etcd"]
     return _captioned(results, report.table(head, rows), _rounds(results, published.SPEED))
@@ -209,7 +221,9 @@ def _other_systems(results: Results) -> str:
 
 
 def _describe_run(results: Results) -> str:
-    caveats = [*content.warnings(results), *content.problems(results)]
+    # A failed load process reports several lines of its log. The raw results keep them.
+    problems = [re.sub(r"\{.*\} / ", "", each) for each in content.problems(results)]
+    caveats = [*content.warnings(results), *problems]
     caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
     run = f"{content.describe_run(results, names_build=False)}\n{report.provenance(results, _RAW_RESULTS)}"
     parts = [*[f"> {' '.join(each.split())}" for each in caveats], run, _describe_spread(results), verdict.RULE]

@@ -25,6 +25,7 @@ from paxoskv.tools.compare.scenarios.failure import Failure
 
 RATES = {published.PAXOS: 200, published.INTERPRETED: 150, published.RAFT: 200, "etcd": 80, "etcd-leader": 100}
 OUTAGES = {published.PAXOS: 30, published.FAST_RAFT: 150, published.FAST_ETCD: 120}
+TIMELINE = {"slowest_ms": [2, 0, 2], "failed": [0, 5, 0]}
 PAGES = (headline.README, headline.BENCHMARKS)
 
 
@@ -63,8 +64,8 @@ def record_fault(self, trial, fault, inject, after_s=0.0):
 
 def record_host_fault(self, trial):
     is_etcd = trial.system.name.startswith("etcd")
-    data = dict.fromkeys(("nobody_ms", "p99_ms"), OUTAGES.get(trial.system.name, 500))
-    data |= {"errors_count": 500 * is_etcd, "calls": 2000, "fault_s": 0.0, "timeline": {"slowest_ms": [2, 0, 2]}}
+    data = dict.fromkeys(("nobody_ms", "p99_ms", "max_ms"), OUTAGES.get(trial.system.name, 500))
+    data |= {"errors_count": 500 * is_etcd, "calls": 2000, "fault_s": 0.0, "timeline": TIMELINE}
     trial.record({"fault": self.fault.name}, data | ({"elections": 1} if trial.system.election_s else {}))
 
 
@@ -139,7 +140,8 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
         assert "|  | All nodes write one key: writes/s | 50 | 200 | 80 | 0.25 | 0.62 |" in text
         assert "reads/s | 200 | 200 | 100 | 1.00 | 2.00, wins |" in text, "etcd has its better routing"
     assert "| Reads/s | 200 | 150 | 200 | 100\N{DAGGER} | 1.00, ties | 2.00, wins |" in benchmarks
-    assert "| etcd, 100 ms | 120 | 120 (5 elections, 25% fail) |" in benchmarks
+    assert "| etcd, 100 ms | 120 | 25% fail; 5 elections |" in benchmarks, "failed calls leave no p99"
+    assert "| Vanished | 30 (30) | 500 (500) | 150 (150) | 500 (500) | 25% fail |" in benchmarks
     assert "> The machine was busy" in benchmarks
     assert "Raft mode's is 2.00" in readme
     for name in ("freeze", "timeouts", "faults"):
