@@ -184,6 +184,8 @@ class HostFault(Scenario):
 
     fault: Fault
     samples = (0, 0)
+    # Timeouts decide these figures far more than the CPU does, and a round has up to twelve systems.
+    attempts_max = 2
 
     def expected_s(self, pace: Pace) -> float:
         return self.fault.seconds + 5

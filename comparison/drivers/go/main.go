@@ -222,7 +222,11 @@ func (this *load) store(place, lane int) store {
 func (this *load) fill() {
 	var next int64 = -1
 	var group sync.WaitGroup
-	for lane := 0; lane < fillers; lane++ {
+	lanes := fillers
+	if *keys <= 1000 {
+		lanes = 16 // A larger burst can depose an etcd leader that has a short election timeout.
+	}
+	for lane := 0; lane < lanes; lane++ {
 		group.Add(1)
 		go func(lane int) {
 			defer group.Done()

@@ -166,7 +166,7 @@ def _attempts(plan: Plan, results: Results, steps: list[ScheduledTrial]) -> Iter
     If that does not help, the speed has changed for good, so the last attempt repeats the whole round.
     """
     pending = steps
-    for attempt in range(1, 1 + (1 if plan.pace.quick else drift.ATTEMPTS_MAX)):
+    for attempt in range(1, 1 + (1 if plan.pace.quick else steps[0].scenario.attempts_max)):
         yield from ((attempt, step) for step in pending)
         disturbed = drift.disturbed_systems(results, steps[0].scenario.name, steps[0].repeat)
         pending = [step for step in steps if step.system.name in disturbed]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, ClassVar, Final, TypeVar
 
+from paxoskv.tools.compare import drift
 from paxoskv.tools.compare.links import Delays, Links
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.results import Point, Results
@@ -133,6 +134,8 @@ class Scenario(ABC):
     other_s: ClassVar[tuple[float, float]]
     needs_replicas: ClassVar[bool] = False
     needs_open_loop: ClassVar[bool] = False
+    attempts_max: ClassVar[int] = drift.ATTEMPTS_MAX
+    """How often a trial may run if the machine changes its speed. With fewer, whole rounds are never repeated."""
 
     def expected_s(self, pace: Pace) -> float:
         """Estimate the duration of a trial."""

@@ -16,6 +16,7 @@ from paxoskv.tools.load.keys import Keys
 from paxoskv.tools.load.plan import Outcome, Plan
 from paxoskv.tools.load.timeline import Timeline
 from paxoskv.tools.load.transfers import AMOUNT_MAX, transfer
+from paxoskv.tools.load.values import Values
 
 # Prevents a busy loop when calls fail at once.
 PAUSE_AFTER_ERROR_S: Final = 0.005
@@ -38,7 +39,7 @@ class Application:
         self._rng = random.Random(plan.seed)
         self._keys = Keys(plan, self._rng)
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
-        self._value = b""
+        self._values = Values(0, self._rng)
         self._stop = asyncio.Event()
         self._start = self._end = 0.0
         """The measurement window."""
@@ -67,7 +68,7 @@ class Application:
 
     async def _prepare(self) -> None:
         await Generator(self._plan).prepare()  # Refuses an oversized value before it is allocated.
-        self._value = self._rng.randbytes(self._plan.value_size)
+        self._values = Values(self._plan.value_size, self._rng)
 
     def _start_callers(self, tasks: asyncio.TaskGroup, clients: list[Client]) -> None:
         if self._plan.rate:
@@ -140,11 +141,11 @@ class Application:
         key = keys.names[keys.insert() if plan.distribution == "latest" or plan.op == "scan" else keys.draw()]
         if plan.op == "incr":
             return kv.incr(key)
-        return self._read_and_swap(kv, key) if plan.op == "rmw" else kv.put(key, self._value)
+        return self._read_and_swap(kv, key) if plan.op == "rmw" else kv.put(key, self._values.draw())
 
     def _write_pair(self, kv: Client, first: bytes, second: bytes) -> Awaitable[object]:
         if self._plan.op == "put":
-            return kv.atomic().put(first, self._value).put(second, self._value).commit()
+            return kv.atomic().put(first, self._values.draw()).put(second, self._values.draw()).commit()
         amount = self._rng.randint(1, AMOUNT_MAX)
         if self._plan.op == "incr":
             return kv.atomic().incr(first, -amount).incr(second, amount).commit()
@@ -161,7 +162,7 @@ class Application:
         deadline = time.perf_counter() + self._plan.timeout_s
         while True:
             try:
-                await kv.put(key, self._value, if_version=(await kv.get(key)).version)
+                await kv.put(key, self._values.draw(), if_version=(await kv.get(key)).version)
                 return
             except ConditionFailed:
                 if time.perf_counter() > deadline:

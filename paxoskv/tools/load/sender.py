@@ -15,10 +15,10 @@ from paxoskv.core.operations import GET, PUT, Argument
 from paxoskv.core.scan import PAGE_KEYS_MAX, next_limit, prefix_end
 from paxoskv.tools.load.keys import Keys
 from paxoskv.tools.load.plan import Outcome, Plan
+from paxoskv.tools.load.values import Values
 
 # Time to avoid a node that has no quorum.
 _AVOID_S: Final = 1.0
-_VALUES: Final = 64
 _CACHED_ROUTES_MAX: Final = 100_000
 
 
@@ -110,7 +110,7 @@ class Sender:
         self.keys = Keys(plan, self._rng)
         self._timeout_ms = max(1, int(plan.timeout_s * 1000))
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
-        self._values: list[bytes] = []
+        self._values = Values(0, self._rng)
 
     def create_values(self, connection: Connection) -> None:
         """Generate the values to write. Raises OutOfLimits if they or the keys are too large for the node."""
@@ -120,7 +120,7 @@ class Sender:
             raise OutOfLimits(f"values of {value_size} bytes; this cluster takes {hello.value_bytes_max} at most")
         if not 0 < key_size <= hello.key_bytes_max:
             raise OutOfLimits(f"keys of {key_size} bytes; this cluster takes {hello.key_bytes_max} at most")
-        self._values = [self._rng.randbytes(value_size) for _ in range(_VALUES)]
+        self._values = Values(value_size, self._rng)
 
     def _forget_routes(self) -> None:
         for routes in self._routes:
@@ -138,7 +138,7 @@ class Sender:
     def preload(self, call: RequestSlot, key: bytes, avoid: Container[Link]) -> bool:
         """Send a key's initial value. Returns False if no node outside `avoid` is connected."""
         is_number = self.plan.op == "incr" or self.plan.transfers
-        return self._submit(call, PUT, key, b"0" if is_number else self._values[0], None, avoid)
+        return self._submit(call, PUT, key, b"0" if is_number else self._values.draw(), None, avoid)
 
     def send(self, call: RequestSlot) -> bool:
         """Draw an operation and send it. Returns False if no node is connected."""
@@ -150,7 +150,7 @@ class Sender:
             if plan.op == "scan":
                 call.scan = ScanProgress(keys.names[index], 1 + int(self._rng.random() * plan.scan_length))
         elif plan.distribution == "latest" or plan.op == "scan":
-            kind, index, argument = PUT, keys.insert(), self._values[0]
+            kind, index, argument = PUT, keys.insert(), self._values.draw()
         elif plan.op == "incr":
             kind, index, argument = operations.INCR, keys.draw(), 1
         elif plan.op == "rmw":
@@ -158,7 +158,7 @@ class Sender:
             call.modifies = keys.names[index]
         else:
             kind, index = PUT, keys.draw()
-            argument = self._values[int(random_number * 1e6) % _VALUES]
+            argument = self._values.draw()
         if self._submit(call, kind, keys.names[index], argument):
             return True
         call.scan = call.modifies = None
@@ -172,7 +172,7 @@ class Sender:
         assert key is not None
         submitted: bool | None = None
         if call.kind == GET and status == operations.OK:
-            submitted = self._submit(call, PUT, key, self._values[0], version)
+            submitted = self._submit(call, PUT, key, self._values.draw(), version)
         elif status == operations.CONDITION_FAILED:
             submitted = self._submit(call, GET, key, None)
         if submitted:

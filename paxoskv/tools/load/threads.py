@@ -56,7 +56,7 @@ class ThreadedApplication(Application):
                 elif is_increment:
                     kv.incr(key)
                 else:
-                    kv.put(key, self._value)
+                    kv.put(key, self._values.draw())
             except PaxosKVError as error:
                 with self._lock:
                     self.outcome.unknown_increments += is_increment and not error.definite
