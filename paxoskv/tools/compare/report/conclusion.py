@@ -88,7 +88,7 @@ THROTTLED: Final = Figure("A node is throttled: p99, ms", "throttled", {"rate": 
 ONE_CALL: Final = Figure("One call at a time: median, ms", "clients", {"clients": 1, "connections": "shared"}, "p50_ms")
 ONE_KEY: Final = Figure("All nodes write one key: writes/s", "hot-key", hot_key.ALL_NODES)
 OWN_KEYS: Final = Figure(
-    "A region without the leader updates its own key: ms", "wide-area", {"kind": "own", "best": True}, "p50_ms_2"
+    "A region near the leader updates its own key: ms", "wide-area", {"kind": "own", "best": True}, "p50_ms_2"
 )
 _TRANSACTIONS: Final = Figure("Two-key transactions per second", "transfer", {"op": "rmw", "accounts": 10_000})
 
