@@ -89,14 +89,14 @@ def test_systems_rotate_and_every_scenario_runs_before_any_repeats(tmp_path):
 @pytest.mark.parametrize(
     ("times", "trials", "words"),
     [
-        ([4, 4, 4, 4.9], 2, "caused 0 of 2 trials"),
+        ([4, 4, 4, 4.9], 2, "took 4 ms (each round's median)."),
+        ([4, 4, 4, 8, 4, 4], 3, "caused 1 of 2 trials to be repeated."),
+        ([4, 4] + [8, 8] * 4, 5, "caused 2 of 2 trials to be repeated."),
         (
-            [4, 4, 4, 8, 4, 4],
-            3,
-            "caused 1 of 2 trials to be repeated, and remains in 0",
+            [4, 4] + [8, 8] * 2 + [4, 4, 4, 8],
+            5,
+            "1 trial whose speed differed from the round's by a factor of over 1.25.",
         ),
-        ([4, 4] + [8, 8] * 4, 5, "caused 2 of 2 trials to be repeated, and remains in 0"),
-        ([4, 4] + [8, 8] * 2 + [4, 4, 4, 8], 5, "remains in 1"),
     ],
 )
 def test_a_trial_is_repeated_if_the_machine_changed_its_speed(run, monkeypatch, times, trials, words):
@@ -104,7 +104,7 @@ def test_a_trial_is_repeated_if_the_machine_changed_its_speed(run, monkeypatch, 
     scenario = Probe()
     found = run(scenario)
     assert (len(scenario.pids), len(found.records), len(found.done), found.complete) == (trials, 2, 2, True)
-    assert words in drift.describe(found)
+    assert drift.describe(found).strip().endswith(words)
 
 
 def test_a_failed_trial_is_reported_and_resume_repeats_only_that(run):

@@ -29,12 +29,19 @@ def describe(results: Results) -> str:
         return ""
     trials = [trial for each in rounds for trial in each]
     typical = [_typical_ms(each) for each in rounds]
-    return (
-        "To detect drift, a fixed piece of work is timed before and after each trial. Its median in a round was "
-        f"{format_number(min(typical))} to {format_number(max(typical))} ms. A change by over {_CHANGE_MAX:g} times "
-        f"within a round caused {sum(each['attempt'] > 1 for each in trials):,} of {count_of(len(trials), 'trial')} to "
-        f"be repeated, and remains in {sum(len(_disturbed(each)) for each in rounds):,}. "
+    times = " to ".join(dict.fromkeys(map(format_number, (min(typical), max(typical)))))
+    text = (
+        "To detect changes in the machine's speed, a fixed piece of work is timed before and after each trial. "
+        f"The work took {times} ms (each round's median). "
     )
+    if repeated := sum(each["attempt"] > 1 for each in trials):
+        text += f"Such changes caused {repeated:,} of {count_of(len(trials), 'trial')} to be repeated. "
+    if disturbed := sum(len(_disturbed(each)) for each in rounds):
+        text += (
+            f"The figures include {count_of(disturbed, 'trial')} whose speed differed from the round's by a factor "
+            f"of over {_CHANGE_MAX:g}. "
+        )
+    return text
 
 
 def _rounds(results: Results) -> dict[tuple[str, int], list[dict[str, Any]]]:

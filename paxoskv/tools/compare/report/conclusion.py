@@ -146,7 +146,7 @@ def _advantage(comparison: verdict.Comparison | None, group: str) -> str:
     if comparison is None:
         return ""
     parts = [verdict.format_ratio(comparison.advantage.median)] if comparison.advantage else []
-    if comparison.outcome != group and comparison.rounds >= verdict.ROUNDS_MIN:
+    if comparison.outcome != group:
         parts.append(comparison.outcome)
     return ", ".join(parts)
 
@@ -155,6 +155,10 @@ def explain(results: Results, lines: Sequence[Line]) -> str:
     """Say how to read the table of `of_modes`."""
     timeout_ms = results.about["systems"][Raft.name]["election_s"][0] * 1000
     text = f"{verdict.ADVANTAGE} Raft mode's election timeout is {timeout_ms:g} ms."
+    if any(each.main.rounds > 1 for each in lines):
+        text += " Each column is a median over the rounds, so the advantage can differ from the ratio of the figures."
+    if not all(each.main.advantage for each in lines):
+        text += " A line has no advantage if a figure was zero in some round."
     if max(each.main.rounds for each in lines) < verdict.ROUNDS_MIN:
         return f"{text} {verdict.TOO_FEW_ROUNDS}"
     return (

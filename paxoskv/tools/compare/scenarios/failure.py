@@ -109,7 +109,7 @@ class Failure(Scenario):
             if record["data"].get("unfinished") and record["point"]["fault"] in self.faults
         }
         notes = {
-            "Election timeouts": timeouts,
+            "Wait before an election, which is random within a range": timeouts,
             "In some rounds the outage lasted to the end, so these figures are lower bounds": sorted(unfinished),
         }
         return [f"{text}: {'; '.join(items)}." for text, items in notes.items() if items]
