@@ -3,6 +3,7 @@
 import itertools
 import math
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from comparison import published
@@ -55,26 +56,32 @@ def _freeze(results: Results) -> Drawing:
     """Plot each system's median round by outage, because an average of rounds would blur the end of the outage."""
     chart = Drawing("Write latency when the busiest of three nodes freezes", _WIDTH, 470)
     x = Scale(-100, 400, 56, _WIDTH - 20)
-    latency, failed = Scale(0, 200, 300, 130), Scale(0, 100, 414, 354)
-    chart.text((4, latency.end - 20), f"Slowest successful write in each {BIN_S * 1000:g} ms, in ms")
-    chart.axes(x, latency, (), range(0, 201, 50))
-    chart.text((4, failed.end - 20), "Writes that fail, %")
-    chart.axes(x, failed, range(-100, 401, 100), (0, 50, 100))
-    for scale in (latency, failed):
-        chart.rule((x(0), scale.start), (x(0), scale.end), opacity=1)
-    chart.text(((x.start + x.end) / 2, 456), "When the write began, in ms after the freeze", "middle")
     titles = {
         PAXOS: "Paxos mode, which has no election",
         FAST_RAFT: f"Raft mode, with an election timeout of {FAST_TIMEOUT_MS} ms",
         FAST_ETCD: f"etcd, with an election timeout of {FAST_TIMEOUT_MS} ms",
     }
-    for index, (system, title) in enumerate(titles.items()):
-        samples = [each["data"] for each in results.select(FROZEN.scenario, system)]
-        if not samples:
-            continue
-        sample, style = sorted(samples, key=lambda each: each["nobody_ms"])[len(samples) // 2], _STYLES[system]
-        _legend(chart, x.start, 40 + 20 * index, title, style)
-        bins = [each for each in _bins(sample) if x.low <= each.began_ms <= x.high]
+    shown = {
+        system: [each for each in _bins(samples[len(samples) // 2]) if x.low <= each.began_ms <= x.high]
+        for system in titles
+        if (
+            samples := sorted(
+                (each["data"] for each in results.select(FROZEN.scenario, system)), key=itemgetter("nobody_ms")
+            )
+        )
+    }
+    ticks = _round_ticks(max((each.slowest_ms for bins in shown.values() for each in bins), default=0), steps=4)
+    latency, failed = Scale(0, ticks[-1], 300, 130), Scale(0, 100, 414, 354)
+    chart.text((4, latency.end - 20), f"Slowest successful write in each {BIN_S * 1000:g} ms, in ms")
+    chart.axes(x, latency, (), ticks)
+    chart.text((4, failed.end - 20), "Writes that fail, %")
+    chart.axes(x, failed, range(-100, 401, 100), (0, 50, 100))
+    for scale in (latency, failed):
+        chart.rule((x(0), scale.start), (x(0), scale.end), opacity=1)
+    chart.text(((x.start + x.end) / 2, 456), "When the write began, in ms after the freeze", "middle")
+    for index, (system, bins) in enumerate(shown.items()):
+        style = _STYLES[system]
+        _legend(chart, x.start, 40 + 20 * index, titles[system], style)
         # The line has a gap where no write succeeded.
         for has_success, run in itertools.groupby(bins, lambda each: each.slowest_ms > 0):
             if has_success:
@@ -162,10 +169,13 @@ def _panel(
     y = Scale(ticks[0], ticks[-1], bottom, top, measure.is_time)
     chart.axes(x, y, ELECTION_TIMEOUTS_MS, ticks)
     for style, points in series(fault):
-        pixels = [(x(ms), y(value)) for ms, value in points]
-        chart.line(pixels, style.color, style.dashes)
-        for pixel in pixels if style is not _PAXOS else ():
-            chart.marker(pixel, style.color, style.shape)
+        # The line has a gap where a timeout has no figure.
+        by_timeout = dict(points)
+        for has_figure, run in itertools.groupby(sorted(ELECTION_TIMEOUTS_MS), by_timeout.__contains__):
+            if has_figure:
+                chart.line([(x(ms), y(by_timeout[ms])) for ms in run], style.color, style.dashes)
+        for ms, value in points if style is not _PAXOS else ():
+            chart.marker((x(ms), y(value)), style.color, style.shape)
 
 
 def _decades(values: Sequence[float]) -> list[float]:
@@ -174,10 +184,11 @@ def _decades(values: Sequence[float]) -> list[float]:
     return [10.0**power for power in range(math.floor(min(powers)), math.floor(max(powers)) + 2)]
 
 
-def _round_ticks(highest: float) -> list[float]:
-    """Return zero and two equal steps of a round size, which reach `highest`."""
-    step = next(factor * 10**power for power in range(9) for factor in (1, 2, 5) if 2 * factor * 10**power >= highest)
-    return [0, step, 2 * step]
+def _round_ticks(highest: float, steps: int = 2) -> list[float]:
+    """Return zero and equal steps of a round size, which reach `highest`."""
+    sizes = (factor * 10**power for power in range(9) for factor in (1, 2, 5))
+    size = next(each for each in sizes if steps * each >= highest)
+    return [index * size for index in range(steps + 1)]
 
 
 def _faults(results: Results) -> Drawing:

@@ -3,6 +3,7 @@
 import math
 from typing import NamedTuple
 
+from comparison.published import ROUNDS
 from comparison.scenarios.host_faults import Fault
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import Cell
@@ -18,7 +19,7 @@ class FaultFigures(NamedTuple):
     outage_ms: Cell
     failed_percent: float
     elections: int | None
-    """None without a leader."""
+    """In the planned rounds. None without a leader."""
 
     @classmethod
     def of(cls, results: Results, fault: Fault, system: str) -> "FaultFigures | None":
@@ -29,7 +30,9 @@ class FaultFigures(NamedTuple):
 
         if (outage := Cell.of(values("nobody_ms"))) is None:
             return None
-        elections = int(sum(values("elections"))) if values("elections") else None
+        # Only some systems get further rounds, so a total over those too could not be compared with another system's.
+        by_round = results.by_round(fault.scenario, system, "elections")
+        elections = int(sum(count for repeat, count in by_round.items() if repeat < ROUNDS)) if by_round else None
         # Leaving the failed calls out would give the best latency to the system that fails its slow calls.
         samples = [each["data"] for each in results.select(fault.scenario, system)]
         p99 = Cell.of([math.inf if each["errors_count"] > each["calls"] / 100 else each["p99_ms"] for each in samples])

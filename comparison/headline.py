@@ -9,6 +9,7 @@ from comparison import charts, extrapolation, published, report
 from comparison.fault_figures import FaultFigures
 from comparison.published import ETCD, FAST_TIMEOUT_MS, INTERPRETED, LEADER_ETCD, PAXOS, SPREAD, Row
 from comparison.scenarios.host_faults import FROZEN, Fault
+from paxoskv.tools.compare import runner
 from paxoskv.tools.compare.report import conclusion, content, verdict
 from paxoskv.tools.compare.report.conclusion import Line
 from paxoskv.tools.compare.results import Results
@@ -67,10 +68,11 @@ def _conclusion(results: Results) -> str:
     rows = conclusion.rows(lines)
     writes = published.OVERWRITES
     raft, etcd = (writes.figure.by_round(results, each) for each in (writes.raft, writes.etcd))
-    if (lead := writes.figure.compare(raft, etcd)) and lead.advantage:
-        factor = verdict.format_ratio(lead.advantage.median)
-        title = f"The lead over etcd in throughput: Raft mode's is {factor} in writes/s"
-        rows.append(["" if scale_out else conclusion.NOT_THE_CAUSE, title, *[""] * 5])
+    if (lead := writes.figure.compare(raft, etcd)) and lead.advantage and lead.outcome == "wins":
+        title = "More writes/s than etcd, which Raft mode has too"
+        medians = ["", format_number(lead.paxos), format_number(lead.rival)]
+        factor = f"Raft mode: {verdict.format_ratio(lead.advantage.median)}"
+        rows.append(["" if scale_out else conclusion.NOT_THE_CAUSE, title, *medians, "", factor])
     head = [*conclusion.HEAD[:-1], "etcd", "Advantage over Raft mode", "Over etcd"]
     table = report.table(head, [[row[0] and f"**{row[0]}**", *row[1:]] for row in rows], text_columns=2)
     rounds = [each.rounds for line in lines for each in line.against if each]
@@ -224,6 +226,10 @@ def _describe_run(results: Results) -> str:
     # A failed load process reports several lines of its log. The raw results keep them.
     problems = [re.sub(r"\{.*\} / ", "", each) for each in content.problems(results)]
     caveats = [*content.warnings(results), *problems]
+    caveats += [
+        f"Repeated after a failure: {runner.name_trial(each['scenario'], each['system'], each['repeat'])}."
+        for each in results.about.get("retried", ())
+    ]
     caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
     run = f"{content.describe_run(results, names_build=False)}\n{report.provenance(results, _RAW_RESULTS)}"
     parts = [*[f"> {' '.join(each.split())}" for each in caveats], run, _describe_spread(results), verdict.RULE]

@@ -15,6 +15,8 @@ from paxoskv.tools.compare.runner import Plan
 
 # A run writes these itself, so they say nothing about the code that it measures.
 _OUTPUTS: Final = (headline.README, headline.BENCHMARKS, charts.FOLDER, "comparison/results")
+# One failure among hundreds of trials should not leave the published run without its further rounds.
+_RETRIES: Final = 2
 
 
 def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = False, again: bool = False) -> Results:
@@ -37,8 +39,18 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
     began = time.monotonic()
 
     def run_parts(parts: Sequence[runner.Part]) -> None:
-        minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
-        runner.run(dataclasses.replace(plan, parts=parts, minutes=minutes), results, show, save)
+        for _ in range(1 + (_RETRIES if parts else 0)):
+            minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
+            failed_before = list(results.failures)
+            try:
+                runner.run(dataclasses.replace(plan, parts=parts, minutes=minutes), results, show, save)
+            finally:
+                # A retry replaces its trial's failure, which the report must still mention.
+                if retried := [each for each in failed_before if not any(each is kept for kept in results.failures)]:
+                    results.about.setdefault("retried", []).extend(retried)
+                    save()
+            if not results.failures:
+                break
 
     run_parts(plan.parts)
     # The published run continues until its headline is decided.
@@ -116,5 +128,7 @@ def _checkout() -> dict[str, Any]:
         commit = processes.output([*git, "rev-parse", "--short=12", "HEAD"])
         changes = processes.output([*git, "status", "--porcelain", "--", ".", *(f":!{each}" for each in _OUTPUTS)])
         package = processes.output([*git, "ls-tree", "--object-only", "--abbrev=12", "HEAD", "paxoskv"])
+        if processes.output([*git, "status", "--porcelain", "--", "paxoskv"]):
+            package += "-dirty"
         return {"commit": commit + ("-dirty" if changes else ""), "package": package, "clean": not changes}
     return {"commit": "", "package": "", "clean": None}

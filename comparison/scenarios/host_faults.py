@@ -17,7 +17,7 @@ from comparison import disks
 from comparison.network import Host, Network, find_missing_requirement
 from comparison.systems.etcd import Etcd
 from paxoskv.tools.compare import processes
-from paxoskv.tools.compare.load import Load, Measurement
+from paxoskv.tools.compare.load import Load, LoadFailed, Measurement
 from paxoskv.tools.compare.modes import Mode
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial
@@ -29,6 +29,8 @@ from paxoskv.tools.local.child import Child
 
 LOAD: Final = Load(16, keys=1000, rate=500, driver="client", timeline=True, warmup_s=1.0)
 _BEFORE_S: Final = 0.3
+# Finding the leader delays the fault. After a longer delay, the sample could end before the outage does.
+_DELAY_MAX_S: Final = 0.5
 # One and a half times the longest wait for an election, which is twice the timeout of 1 s.
 _ONCE_S: Final = 3.0
 # A lasting condition acts at random, so it needs longer to show its worst.
@@ -253,6 +255,8 @@ class HostFault(Scenario):
 
 
 def _summarize(found: Measurement, fault_s: float, load: Load) -> Measurement:
+    if fault_s > _BEFORE_S + _DELAY_MAX_S:
+        raise LoadFailed(f"the fault began {fault_s - _BEFORE_S:.1f} s late, so the sample may miss its effect")
     return measure_outage(found["timeline"]["ok"], fault_s, load.seconds) | {
         "fault_s": fault_s,
         "errors_count": sum(found["errors"].values()),

@@ -35,7 +35,10 @@ class ClientProcesses(Scenario):
         trial.start()
         trial.warm_up(Load(keys=_LOAD.keys, fill=True), 0.1)
         # The longer warm-up lets the keys collect receipts of several writers.
-        trial.sample({"workload": OVERWRITES}, replace(_LOAD, warmup_s=trial.pace.seconds))
+        overwrites = replace(_LOAD, warmup_s=trial.pace.seconds)
+        if not trial.sample({"workload": OVERWRITES}, overwrites):
+            # The other samples must find the keys in the same state in every round.
+            trial.measure(overwrites)
         trial.sample({"workload": READS}, replace(_LOAD, read_ratio=1.0))
         if trial.wants({"workload": TRANSACTIONS}):
             trial.show(f"workload={TRANSACTIONS}")

@@ -11,6 +11,7 @@ from harness.manual import REPOSITORY
 
 from comparison import __main__ as command
 from comparison import charts, headline, published, saved_run
+from comparison.fault_figures import FaultFigures
 from comparison.scenarios import host_faults
 from comparison.scenarios.hung_disk import LONG_PAUSE
 from comparison.scenarios.large_values import LargeValues
@@ -107,9 +108,12 @@ def run(tmp_path, monkeypatch):
 
 def save_at_the_end(save):
     """Saving before each of hundreds of trials would take most of a test's time."""
-    return lambda results, path: (
-        save(results, path) if not results.skipped or len(results.failures) == 1 or not results.records else None
-    )
+
+    def save_if_needed(results, path):
+        if not results.skipped or len(results.failures) == 1 or not results.records or "retried" in results.about:
+            save(results, path)
+
+    return save_if_needed
 
 
 @pytest.fixture
@@ -143,20 +147,27 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
     assert "| etcd, 100 ms | 120 | 25% fail; 5 elections |" in benchmarks, "failed calls leave no p99"
     assert "| Vanished | 30 (30) | 500 (500) | 150 (150) | 500 (500) | 25% fail |" in benchmarks
     assert "> The machine was busy" in benchmarks
-    assert "Raft mode's is 2.00" in readme
+    assert "which Raft mode has too |  | 200 | 100 |  | Raft mode: 2.00 |" in readme
     for name in ("freeze", "timeouts", "faults"):
         assert "Raft mode" in "".join(ElementTree.parse(checkout / charts.FOLDER / f"{name}.svg").getroot().itertext())
     run([], "--render")
     assert [(checkout / page).read_text() for page in PAGES] == pages
 
 
-def test_a_failed_trial_is_published(run, checkout):
-    assert only_hot_key(run, [50, None, 50, 50, 50])[0] == command.PARTIAL
+def test_a_failed_trial_is_repeated_and_the_page_says_so(run, checkout):
+    results = only_hot_key(run, [50, None, 50, 50, 50, 50])[1]
+    assert (results.failures, results.values("hot-key", published.PAXOS, "ops_per_s")) == ([], [50] * 5)
+    text = (checkout / headline.BENCHMARKS).read_text()
+    assert f"Repeated after a failure: hot-key, {published.PAXOS}, round 2." in text
+
+
+def test_a_trial_that_keeps_failing_is_published(run, checkout):
+    assert only_hot_key(run, [50, None, 50, 50, 50, None, None])[0] == command.PARTIAL
     assert "round 2 failed: a node crashed" in (checkout / headline.BENCHMARKS).read_text()
 
 
 def test_an_undecided_headline_figure_gets_further_rounds_even_after_one_fails(run, tmp_path):
-    assert run([50, 50, 50, 50, 900, 50, None])[0] == command.PARTIAL
+    assert run([50, 50, 50, 50, 900, 50, None, None, None])[0] == command.PARTIAL
     code, results = run([50, 50], "--resume")
     assert (code, results.values("hot-key", published.PAXOS, "ops_per_s")) == (0, [50] * 4 + [900] + [50] * 3)
     assert max(each["repeat"] for each in results.select("large-values")) == published.ROUNDS - 1
@@ -167,6 +178,21 @@ def test_a_figure_that_stays_undecided_ends_the_run_at_the_limit(run, monkeypatc
     monkeypatch.setattr(published, "ROUNDS_MAX", 7)
     code, results = run(itertools.cycle([50, 900]))
     assert (code, len(results.values("hot-key", published.PAXOS, "ops_per_s"))) == (0, 7)
+
+
+def test_further_rounds_add_no_elections_to_the_totals():
+    results = Results({})
+    for repeat in range(published.ROUNDS + 2):
+        data = {"nobody_ms": 1, "p99_ms": 1, "max_ms": 1, "errors_count": 0, "calls": 1, "elections": 1}
+        trial = {"scenario": host_faults.FROZEN.scenario, "system": "etcd", "repeat": repeat}
+        results.records.append(trial | {"point": {}, "data": data})
+    assert FaultFigures.of(results, host_faults.FROZEN, "etcd").elections == published.ROUNDS
+
+
+def test_a_fault_that_comes_late_fails_its_trial():
+    found = {"timeline": {"ok": [5] * 330}, "errors": {}}
+    with pytest.raises(LoadFailed, match=r"2\.9 s late"):
+        host_faults._summarize(found, 3.2, host_faults.LOAD)
 
 
 def test_the_published_run_does_not_resume_on_other_code(run, monkeypatch):
@@ -195,4 +221,7 @@ def test_only_changes_to_the_code_make_the_tree_dirty(tmp_path, monkeypatch):
     assert saved_run._checkout()["clean"]
     (tmp_path / "comparison" / "new.py").write_text("")
     found = saved_run._checkout()
-    assert (found["clean"], found["commit"].endswith("-dirty")) == (False, True)
+    assert (found["clean"], found["commit"].endswith("-dirty"), found["package"]) == (False, True, "")
+    (tmp_path / "paxoskv").mkdir()
+    (tmp_path / "paxoskv" / "new.py").write_text("")
+    assert saved_run._checkout()["package"].endswith("-dirty")
