@@ -1,5 +1,6 @@
 """A lone caller of the blocking client does its own I/O on lent connections. These tests use real nodes."""
 
+import asyncio
 import concurrent.futures
 import contextlib
 import gc
@@ -91,6 +92,11 @@ def borrow(kv, key):
     def is_lent():
         kv.get(key)
         current, router = kv._thread.loan, kv._client._router
+        if router.pick_sound(key, False) is None:
+            # A node that was slow for writes, as in an election, stays so until it answers a write promptly.
+            with pytest.raises(paxoskv.ConditionFailed):
+                kv.delete(key, if_version=2**62)
+            return False
         if current is None or current.has_ended:
             return False
         if all(router.pick_sound(key, is_read) in current._lent for is_read in (False, True)):
@@ -473,6 +479,19 @@ def test_a_lone_caller_follows_the_cluster_when_its_node_goes_down_and_returns(t
         cluster.start(link.node)
         count_until(lambda: link.usable and link in getattr(kv._thread.loan, "_lent", ()))
         assert values == list(range(1, len(values) + 1))
+
+
+def test_a_lone_caller_borrows_again_after_its_node_was_slow_for_writes(plain, key):
+    with plain.connect() as kv:
+        kv.put(key, "kept")
+        link = eventually(lambda: kv._client._router.pick_sound(key, False))
+
+        async def find_slow():
+            link.health._speeds[False].probation.begin(asyncio.get_running_loop().time())
+
+        kv._thread.run(find_slow())
+        borrow(kv, key)
+        assert kv.get(key).value == b"kept"
 
 
 def test_a_lone_caller_discovers_and_borrows_a_new_member(tmp_path):

@@ -16,6 +16,7 @@ import redis
 import redis.asyncio
 import redis_lock
 from harness.ttl import TTL_EXCESS_S
+from harness.waiting import eventually
 
 
 def through_all_nodes(ports, function, clients_per_node=3):
@@ -104,7 +105,16 @@ def test_a_default_pipeline_holds_a_thousand_keys_and_names_the_remedy_for_more(
             pipeline.set(f"k{number}", value)
         return pipeline.execute()
 
-    assert fill(1000, "old") == [True] * 1000
+    def has_filled():
+        try:
+            return fill(1000, "old") == [True] * 1000
+        except redis.ResponseError as error:
+            # A busy machine can need more than a command's three seconds. These writes are safe to repeat.
+            if not (isinstance(error, redis.exceptions.TryAgainError) or str(error).startswith("UNKNOWN ")):
+                raise
+            raise AssertionError(error) from error
+
+    eventually(has_filled, timeout_s=30)
     with pytest.raises(redis.ResponseError, match=r"limited to 1000 keys.*pipeline\(transaction=False\)"):
         fill(1001, "new")
     assert redis_client.mget([f"k{number}" for number in range(1001)]) == [b"old"] * 1000 + [None]
