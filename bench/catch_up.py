@@ -86,7 +86,7 @@ def _bring_back(cluster: LocalCluster, keys: int) -> _Return:
 def measure(quick: bool) -> Figures:
     """Time the return until node 3 has every key and `health --without 1` approves."""
     # The load prints more than a pipe holds. Without a buffer, Python loses the rest of a write that is interrupted,
-    # as happens when the kernel closes uvloop's io_uring.
+    # which happens shortly after a uvloop loop has closed.
     os.environ.pop("PYTHONUNBUFFERED", None)
     keys, baseline_s = (10_000, 1.0) if quick else (150_000, 10.0)
     with _cluster_without_node_3(keys) as cluster:
