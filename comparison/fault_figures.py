@@ -15,7 +15,7 @@ class FaultFigures(NamedTuple):
     p99_ms: Cell | None
     """Infinite in a round in which over 1% of the calls failed, and None if that is the median."""
     slowest_ms: Cell | None
-    """Of the calls that succeeded."""
+    """Of the calls that succeeded, but infinite in the same rounds as the p99, so that it is never below the p99."""
     outage_ms: Cell
     failed_percent: float
     elections: int | None
@@ -33,12 +33,15 @@ class FaultFigures(NamedTuple):
         # Only some systems get further rounds, so a total over those too could not be compared with another system's.
         by_round = results.by_round(fault.scenario, system, "elections")
         elections = int(sum(count for repeat, count in by_round.items() if repeat < ROUNDS)) if by_round else None
-        # Leaving the failed calls out would give the best latency to the system that fails its slow calls.
         samples = [each["data"] for each in results.select(fault.scenario, system)]
-        p99 = Cell.of([math.inf if each["errors_count"] > each["calls"] / 100 else each["p99_ms"] for each in samples])
+
+        def latency(key: str) -> Cell | None:
+            # Leaving the failed calls out would give the best latency to the system that fails its slow calls.
+            cell = Cell.of([math.inf if each["errors_count"] > each["calls"] / 100 else each[key] for each in samples])
+            return cell if cell and math.isfinite(cell.median) else None
+
         failed_percent = 100 * sum(values("errors_count")) / sum(values("calls"))
-        is_finite = p99 is not None and math.isfinite(p99.median)
-        return cls(p99 if is_finite else None, Cell.of(values("max_ms")), outage, failed_percent, elections)
+        return cls(latency("p99_ms"), latency("max_ms"), outage, failed_percent, elections)
 
     @property
     def failed(self) -> str:

@@ -189,6 +189,16 @@ def test_further_rounds_add_no_elections_to_the_totals():
     assert FaultFigures.of(results, host_faults.FROZEN, "etcd").elections == published.ROUNDS
 
 
+def test_a_round_with_many_failed_calls_does_not_put_the_slowest_call_below_the_p99():
+    results = Results({})
+    for repeat, (p99_ms, max_ms, errors) in enumerate([(818, 988, 0), (564, 658, 72), (550, 646, 0)]):
+        data = {"nobody_ms": 1, "p99_ms": p99_ms, "max_ms": max_ms, "errors_count": errors, "calls": 3150}
+        trial = {"scenario": host_faults.FROZEN.scenario, "system": "etcd", "repeat": repeat}
+        results.records.append(trial | {"point": {}, "data": data})
+    figures = FaultFigures.of(results, host_faults.FROZEN, "etcd")
+    assert (figures.p99_ms.median, figures.slowest_ms.median) == (818, 988)
+
+
 def test_a_fault_that_comes_late_fails_its_trial():
     found = {"timeline": {"ok": [5] * 330}, "errors": {}}
     with pytest.raises(LoadFailed, match=r"2\.9 s late"):
