@@ -101,7 +101,7 @@ def main(
 
     \b
     Examples:
-        python -m comparison                                  # the published run, over two hours
+        python -m comparison                                  # the published run, two to five hours
         python -m comparison --repeat 3                       # every scenario, several hours
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
