@@ -228,7 +228,8 @@ def _describe_run(results: Results) -> str:
     caveats = [*content.warnings(results), *problems]
     caveats += [
         f"Repeated after a failure: {runner.name_trial(each['scenario'], each['system'], each['repeat'])}."
-        for each in results.about.get("retried", ())
+        for each in results.about.get("all_failures", ())
+        if each not in results.failures
     ]
     caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
     run = f"{content.describe_run(results, names_build=False)}\n{report.provenance(results, _RAW_RESULTS)}"

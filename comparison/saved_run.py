@@ -28,27 +28,30 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
     if resume and path.exists():
         results = Results.load(path)
         _continue(results, about, again)
-        for name in {step.scenario.name for step in runner.schedule(plan, results)}:
-            _check_machine(results, name, about["machine"])
+        unfinished = [step.scenario for step in runner.schedule(plan, results)]
+        # The published run can add further rounds to a scenario whose planned trials are all done.
+        for scenario in plan.scenarios if plan.parts else unfinished:
+            _check_machine(results, scenario.name, about["machine"])
     replaces = path.exists() and not resume
 
     def save() -> None:
         if results.records or not replaces:
             results.save(path)
 
+    def show_and_keep_failures(text: str) -> None:
+        # The runner shows a failure as soon as it happens, and forgets it when the trial or its whole round is
+        # repeated. The report must still mention it.
+        for failure in results.failures:
+            if failure not in results.about.setdefault("all_failures", []):
+                results.about["all_failures"].append(failure)
+        show(text)
+
     began = time.monotonic()
 
     def run_parts(parts: Sequence[runner.Part]) -> None:
         for _ in range(1 + (_RETRIES if parts else 0)):
             minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
-            failed_before = list(results.failures)
-            try:
-                runner.run(dataclasses.replace(plan, parts=parts, minutes=minutes), results, show, save)
-            finally:
-                # A retry replaces its trial's failure, which the report must still mention.
-                if retried := [each for each in failed_before if not any(each is kept for kept in results.failures)]:
-                    results.about.setdefault("retried", []).extend(retried)
-                    save()
+            runner.run(dataclasses.replace(plan, parts=parts, minutes=minutes), results, show_and_keep_failures, save)
             if not results.failures:
                 break
 
@@ -71,6 +74,8 @@ def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
             raise ValueError(f"cannot resume: {name} is {new[name]}, and was {old[name]}; use another --out")
     if old.get("published") and about["package"] != results.about.get("package"):
         raise ValueError("cannot resume the published run: paxoskv/ has changed since it began; start a new run")
+    if old.get("published") and not new["published"]:
+        raise ValueError("cannot resume the published run with other systems, rounds or scenarios; use another --out")
     resumed = {name: about[name] for name in ("began", "commit", "package", "clean", "machine")}
     if again:
         resumed["again"] = new["scenarios"]

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from xml.etree import ElementTree
 
+import click
 import pytest
 from click.testing import CliRunner
 from harness.manual import REPOSITORY
@@ -16,7 +17,7 @@ from comparison.scenarios import host_faults
 from comparison.scenarios.hung_disk import LONG_PAUSE
 from comparison.scenarios.large_values import LargeValues
 from comparison.systems import ALL
-from paxoskv.tools.compare import interference, machine
+from paxoskv.tools.compare import drift, interference, machine
 from paxoskv.tools.compare.load import LoadFailed
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Part
@@ -110,7 +111,7 @@ def save_at_the_end(save):
     """Saving before each of hundreds of trials would take most of a test's time."""
 
     def save_if_needed(results, path):
-        if not results.skipped or len(results.failures) == 1 or not results.records or "retried" in results.about:
+        if not results.skipped or not results.records or "all_failures" in results.about:
             save(results, path)
 
     return save_if_needed
@@ -159,6 +160,31 @@ def test_a_failed_trial_is_repeated_and_the_page_says_so(run, checkout):
     assert (results.failures, results.values("hot-key", published.PAXOS, "ops_per_s")) == ([], [50] * 5)
     text = (checkout / headline.BENCHMARKS).read_text()
     assert f"Repeated after a failure: hot-key, {published.PAXOS}, round 2." in text
+
+
+def test_a_failure_is_reported_even_if_its_whole_round_is_repeated_because_of_drift(run, checkout, monkeypatch):
+    # Raft mode's trial, the second of the round, is disturbed in its first two attempts.
+    times = itertools.chain([4.0], [9.0, 9.0], [4.0, 4.0], [9.0, 9.0], itertools.repeat(4.0))
+    monkeypatch.setattr(machine, "fixed_work_ms", lambda: next(times))
+    monkeypatch.setattr(drift, "_typical_ms", lambda _: 4.0)
+    results = only_hot_key(run, [None, *[50] * 5])[1]
+    assert [each["attempt"] for each in results.done if each["repeat"] == 0] == [3, 3, 3]
+    text = (checkout / headline.BENCHMARKS).read_text()
+    assert f"Repeated after a failure: hot-key, {published.PAXOS}, round 1." in text
+
+
+def test_further_rounds_are_refused_on_another_machine(run, monkeypatch):
+    only_hot_key(run, [50] * 5)
+    describe = machine.describe
+    monkeypatch.setattr(machine, "describe", lambda folder: describe(folder) | {"model": "another processor"})
+    assert run([], "--resume", "--scenario", "hot-key")[0] == click.UsageError.exit_code
+
+
+@pytest.mark.parametrize("option", [("--repeat", "1"), ("--only", "etcd")])
+def test_the_published_run_takes_no_samples_outside_its_plan(run, option):
+    before = only_hot_key(run, [50] * 5)[1]
+    code, after = run([], "--resume", "--scenario", "hot-key", *option)
+    assert (code, after.about) == (click.UsageError.exit_code, before.about)
 
 
 def test_a_trial_that_keeps_failing_is_published(run, checkout):
