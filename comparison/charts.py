@@ -213,9 +213,8 @@ def _faults(results: Results) -> Drawing:
         for tick in labels:
             chart.rule((scale(tick), top), (scale(tick), bottom))
             chart.text((scale(tick), bottom + 14), f"{tick:,g}", "middle")
-    chart.text(
-        (latency.start, bottom + 38), "Thin lines span the rounds. There is no p99 if over 1% of the calls fail."
-    )
+    legend = "Thin lines span the rounds. A round in which over 1% of the calls fail has no p99, and is off the scale."
+    chart.text((4, bottom + 38), legend)
     for row, fault in enumerate(published.MATRIX):
         middle = top + step * (row + 0.5)
         chart.text((4, middle), fault.title)

@@ -7,8 +7,8 @@ from typing import Final
 
 from comparison import charts, extrapolation, published, report
 from comparison.fault_figures import FaultFigures
-from comparison.published import ETCD, FAST_TIMEOUT_MS, INTERPRETED, LEADER_ETCD, PAXOS, SPREAD, Row
-from comparison.scenarios.host_faults import FROZEN, Fault
+from comparison.published import ETCD, FAST_TIMEOUT_MS, GATEWAY, INTERPRETED, LEADER_ETCD, PAXOS, SPREAD, Row
+from comparison.scenarios.host_faults import BUSY, FROZEN, Fault
 from paxoskv.tools.compare import runner
 from paxoskv.tools.compare.report import conclusion, content, verdict
 from paxoskv.tools.compare.report.conclusion import Line
@@ -120,7 +120,26 @@ def _faults(results: Results) -> str:
         for fault in published.MATRIX
     ]
     table = report.table(["p99 (slowest call), ms", *titles.values()], rows)
-    return _captioned(results, table, _fault_rounds(results, published.MATRIX))
+    captioned = _captioned(results, table, _fault_rounds(results, published.MATRIX))
+    return "\n\n".join(filter(None, [captioned, _describe_worst_rounds(results)]))
+
+
+def _describe_worst_rounds(results: Results) -> str:
+    """Name Paxos mode's slowest calls, which the table's medians hide."""
+    worst = []
+    for system, route in ((PAXOS, "from the Python client"), (GATEWAY, "through a gateway")):
+        calls = [
+            (time_ms, fault.title)
+            for fault in published.MATRIX
+            if fault is not BUSY
+            for time_ms in results.values(fault.scenario, system, "max_ms")
+        ]
+        if calls:
+            time_ms, title = max(calls)
+            worst.append(f'{format_number(time_ms)} ms {route} ("{title}")')
+    return (
+        f"Apart from busy cores, Paxos mode's slowest call in any round took {', and '.join(worst)}." if worst else ""
+    )
 
 
 def _describe_faults() -> str:

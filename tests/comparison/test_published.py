@@ -111,7 +111,8 @@ def save_at_the_end(save):
     """Saving before each of hundreds of trials would take most of a test's time."""
 
     def save_if_needed(results, path):
-        if not results.skipped or not results.records or "all_failures" in results.about:
+        has_one_scenario_at_most = len({each["scenario"] for each in results.done}) <= 1
+        if not results.skipped or has_one_scenario_at_most or "all_failures" in results.about:
             save(results, path)
 
     return save_if_needed
@@ -223,6 +224,15 @@ def test_a_round_with_many_failed_calls_does_not_put_the_slowest_call_below_the_
         results.records.append(trial | {"point": {}, "data": data})
     figures = FaultFigures.of(results, host_faults.FROZEN, "etcd")
     assert (figures.p99_ms.median, figures.slowest_ms.median) == (818, 988)
+
+
+def test_the_page_names_a_slow_round_that_the_median_hides():
+    results = Results({})
+    for fault, times_ms in ((host_faults.HEAVY_LOSS, [48, 409, 62]), (host_faults.BUSY, [2000])):
+        for repeat, max_ms in enumerate(times_ms):
+            trial = {"scenario": fault.scenario, "system": published.GATEWAY, "repeat": repeat}
+            results.records.append(trial | {"point": {}, "data": {"max_ms": max_ms}})
+    assert headline._describe_worst_rounds(results).endswith('took 409 ms through a gateway ("20% loss").')
 
 
 def test_a_fault_that_comes_late_fails_its_trial():
