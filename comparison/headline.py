@@ -204,7 +204,11 @@ def _medians(results: Results, row: Row, columns: Iterable[Sequence[str]]) -> li
 def _show(results: Results, row: Row, variants: Sequence[str], format_cell: Callable[[Cell], str] = str) -> str:
     """Format the best of a system's variants, and mark etcd's figure if its clients called only the leader."""
     variants = [name for name in variants if name in row.systems]
-    cell = Cell.of(list(row.figure.by_round(results, variants).values()))
+    figures = row.figure.by_round(results, variants)
+    # An interrupted round can lack one of the modes. The conclusion leaves such a round out, so every table must.
+    paxos, raft = (row.figure.by_round(results, each).keys() for each in (row.paxos, row.raft))
+    unpaired = paxos ^ raft if paxos & raft and {*variants} <= {*row.paxos, *row.raft} else set()
+    cell = Cell.of([value for repeat, value in figures.items() if repeat not in unpaired])
     mark = _LEADER_ONLY if row.figure.best(results, variants) == LEADER_ETCD else ""
     return format_cell(cell) + mark if cell else ""
 

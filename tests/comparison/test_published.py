@@ -235,6 +235,17 @@ def test_the_page_names_a_slow_round_that_the_median_hides():
     assert headline._describe_worst_rounds(results).endswith('took 409 ms through a gateway ("20% loss").')
 
 
+def test_an_unfinished_round_does_not_make_the_speed_table_differ_from_the_conclusion():
+    row = published.OVERWRITES
+    results = Results({})
+    for system, rates in ((published.PAXOS, [100, 200, 300, 900]), (published.RAFT, [400, 500, 600])):
+        for repeat, rate in enumerate(rates):
+            trial = {"scenario": row.figure.scenario, "system": system, "repeat": repeat}
+            results.records.append(trial | {"point": row.figure.point, "data": {"ops_per_s": rate}})
+    assert row.line(results).main.paxos == 200
+    assert headline._medians(results, row, (row.paxos, row.raft)) == ["200", "500"]
+
+
 def test_a_fault_that_comes_late_fails_its_trial():
     found = {"timeline": {"ok": [5] * 330}, "errors": {}}
     with pytest.raises(LoadFailed, match=r"2\.9 s late"):

@@ -12,14 +12,14 @@ from comparison.__main__ import RESULTS, main
 from paxoskv.tools.compare.results import Results
 
 
-def test_the_published_run_measured_one_committed_package_and_says_if_it_is_incomplete():
+def test_the_published_run_is_complete_and_measured_one_committed_package():
     results = Results.load(RESULTS)
-    assert results.complete or "The run is incomplete" in (REPOSITORY / headline.BENCHMARKS).read_text()
+    assert (results.complete, results.skipped) == (True, [])
     for run in (results.about, *results.about.get("resumed", ())):
         assert (run["package"], run["clean"], run.get("again")) == (results.about["package"], True, None)
     assert {record["scenario"] for record in results.records} == set(published.SCENARIOS)
     assert set(results.about["systems"]) == set(published.SYSTEMS)
-    for part in published.PARTS if results.complete else ():
+    for part in published.PARTS:
         for system in part.systems:
             assert len(list(results.select(part.scenario, system, **part.point))) >= part.rounds, (part, system)
 
