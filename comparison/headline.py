@@ -1,5 +1,6 @@
 """Writes the published run's tables into the README and docs/benchmarks.md, between their markers, and its charts."""
 
+import operator
 import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -205,10 +206,11 @@ def _show(results: Results, row: Row, variants: Sequence[str], format_cell: Call
     """Format the best of a system's variants, and mark etcd's figure if its clients called only the leader."""
     variants = [name for name in variants if name in row.systems]
     figures = row.figure.by_round(results, variants)
-    # An interrupted round can lack one of the modes. The conclusion leaves such a round out, so every table must.
-    paxos, raft = (row.figure.by_round(results, each).keys() for each in (row.paxos, row.raft))
-    unpaired = paxos ^ raft if paxos & raft and {*variants} <= {*row.paxos, *row.raft} else set()
-    cell = Cell.of([value for repeat, value in figures.items() if repeat not in unpaired])
+    # An interrupted round can lack a system. Like the conclusion, show Paxos mode's rounds that Raft mode has too, and
+    # another system's rounds that Paxos mode has too.
+    partner = row.figure.by_round(results, row.raft if {*variants} <= {*row.paxos} else row.paxos)
+    paired = [value for repeat, value in figures.items() if repeat in partner]
+    cell = Cell.of(paired or list(figures.values()))
     mark = _LEADER_ONLY if row.figure.best(results, variants) == LEADER_ETCD else ""
     return format_cell(cell) + mark if cell else ""
 
@@ -248,16 +250,22 @@ def _other_systems(results: Results) -> str:
 def _describe_run(results: Results) -> str:
     # A failed load process reports several lines of its log. The raw results keep them.
     problems = [re.sub(r"\{.*\} / ", "", each) for each in content.problems(results)]
-    caveats = [*content.warnings(results), *problems]
-    caveats += [
-        f"Repeated after a failure: {runner.name_trial(each['scenario'], each['system'], each['repeat'])}."
-        for each in results.about.get("all_failures", ())
-        if each not in results.failures
-    ]
+    caveats = [*content.warnings(results), *problems, *_describe_past_failures(results)]
     caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
     run = f"{content.describe_run(results, names_build=False)}\n{report.provenance(results, _RAW_RESULTS)}"
     parts = [*[f"> {' '.join(each.split())}" for each in caveats], run, _describe_spread(results), verdict.RULE]
     return "\n\n".join(filter(None, parts))
+
+
+def _describe_past_failures(results: Results) -> list[str]:
+    """Name each trial that failed and no longer counts as failed, because it was repeated or dropped."""
+    identify = operator.itemgetter("scenario", "system", "repeat")
+    still_failed = set(map(identify, results.failures))
+    return [
+        f"{'Repeated' if results.is_done(*trial) else 'Left out'} after a failure: {runner.name_trial(*trial)}."
+        for trial in dict.fromkeys(map(identify, results.about.get("all_failures", ())))
+        if trial not in still_failed
+    ]
 
 
 def _describe_spread(results: Results) -> str:

@@ -19,6 +19,7 @@ from comparison.scenarios.large_values import LargeValues
 from comparison.systems import ALL
 from paxoskv.tools.compare import drift, interference, machine
 from paxoskv.tools.compare.load import LoadFailed
+from paxoskv.tools.compare.report import conclusion
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Part
 from paxoskv.tools.compare.scenario import Trial
@@ -238,12 +239,24 @@ def test_the_page_names_a_slow_round_that_the_median_hides():
 def test_an_unfinished_round_does_not_make_the_speed_table_differ_from_the_conclusion():
     row = published.OVERWRITES
     results = Results({})
-    for system, rates in ((published.PAXOS, [100, 200, 300, 900]), (published.RAFT, [400, 500, 600])):
-        for repeat, rate in enumerate(rates):
+    rates = {published.PAXOS: [100, 200, 300, 900], published.RAFT: [400, 500, 600], "etcd": [10, 20, 30, 40, 90]}
+    for system, by_round in rates.items():
+        for repeat, rate in enumerate(by_round):
             trial = {"scenario": row.figure.scenario, "system": system, "repeat": repeat}
             results.records.append(trial | {"point": row.figure.point, "data": {"ops_per_s": rate}})
-    assert row.line(results).main.paxos == 200
-    assert headline._medians(results, row, (row.paxos, row.raft)) == ["200", "500"]
+    in_conclusion = conclusion.rows([row.line(results)])[0][2:5]
+    assert headline._medians(results, row, (row.paxos, row.raft, row.etcd)) == in_conclusion == ["200", "500", "25"]
+
+
+def test_each_failed_trial_is_named_once_and_with_what_became_of_it():
+    repeated, dropped = ({"scenario": "hot-key", "system": "etcd", "repeat": repeat} for repeat in (0, 7))
+    failures = [repeated | {"text": "crashed"}, repeated | {"text": "timed out"}, dropped | {"text": "crashed"}]
+    results = Results({"all_failures": failures})
+    results.done.append(repeated)
+    assert headline._describe_past_failures(results) == [
+        "Repeated after a failure: hot-key, etcd, round 1.",
+        "Left out after a failure: hot-key, etcd, round 8.",
+    ]
 
 
 def test_a_fault_that_comes_late_fails_its_trial():
