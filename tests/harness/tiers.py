@@ -141,11 +141,8 @@ FRONT_ENDS = (
     r"server/monitoring/",
     r"server/redis/",
 )
-# Of any other test, CI runs the cases in each mode, the cheapest first, up to a total that is lower for simulations and
-# searches. Very cheap cases always run.
-SEARCHES = (r"sim/", r"check/")
-CI_TEST_S = 2.0
-CI_SEARCH_S = 1.0
+# Of any other test, CI runs the cases in each mode, the cheapest first, up to a total. Very cheap cases always run.
+CI_TEST_S = 1.0
 CI_CHEAP_CASE_S = 0.2
 
 GUARANTEES = Path(__file__).parents[1] / "GUARANTEES.md"
@@ -204,7 +201,7 @@ def assign(listed):
             spent_s[test] -= seconds
         elif seconds <= ORDINARY_CASE_S and is_safety_critical(name):
             tiers[name] = EXTENDED
-        elif seconds > CI_CHEAP_CASE_S and spent_s[test] > (CI_SEARCH_S if matches(name, *SEARCHES) else CI_TEST_S):
+        elif seconds > CI_CHEAP_CASE_S and spent_s[test] > CI_TEST_S:
             tiers[name] = SLOW
         elif is_raft_variant(name) and matches(name, *FRONT_ENDS):
             tiers[name] = SLOW if file in files_with_raft else EXTENDED
