@@ -6,6 +6,7 @@ implement it with batching and storage. docs/internals/architecture.md follows o
     reference                    implemented in                   which adds
     Acceptor.prepare, accept     acceptor                         many keys per message, the floor
     durable before replying      durability, vote_store           one journal row per iteration
+      what is journaled          granted, recovery                checkpoints, replay
     Proposer.write               propose.proposer, key_state      queues, pipelining, backoff
       its uncontended case       propose.fast_path                no per-key state
       its take-over              propose.take_over                the floor rule

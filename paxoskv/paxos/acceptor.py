@@ -4,14 +4,17 @@
 conditions of its `take_over`. This module adds the floor, which stands in for the records of collected tombstones, and
 the rules by which records are dropped and copied. `vote_store` does the bookkeeping for every change.
 
-The rules are deterministic and idempotent, so recovery can replay the journal over records from a later checkpoint.
-The exceptions are `screen` and the promise floor, so what they refuse must stay out of the journal.
+Recovery replays the journal through the same rules, over records that a checkpoint may have saved in a later state. A
+step that was granted is safe to repeat there. A refused step is not, because the reason for the refusal may be gone.
+The floor, for example, no longer applies once the key has a record. So the journal gets only what was granted (D3), and
+the rules return their refusals by position in the batch, in which a key may occur twice.
 """
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.granted import without_accepts
 from paxoskv.paxos.messages import Proposals, Refusal, TakeOver
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import descends, highest_timestamp, is_tombstone
@@ -24,7 +27,8 @@ class Promises(NamedTuple):
     accepted: list[int]
     registers: list[bytes | None]
     """None if the key is refused, or the proposer already knows the accepted version."""
-    refusals: list[Refusal]
+    refusals: dict[int, Refusal]
+    """By index in the batch."""
     sequence: int
     """The journal row that must be committed before the reply is sent, or 0."""
 
@@ -61,7 +65,7 @@ class Acceptor:
         resident = self.records.resident
         accepted: list[int] = []
         registers: list[bytes | None] = []
-        refusals: list[Refusal] = []
+        refusals: dict[int, Refusal] = {}
         sequence = 0
         for index, key in enumerate(keys):
             record, ballot = resident[key], prepared[index]
@@ -70,7 +74,7 @@ class Acceptor:
             if ballot <= record.promised:
                 accepted.append(0)
                 registers.append(None)
-                refusals.append(Refusal(key, record.promised, False))
+                refusals[index] = Refusal(key, record.promised, False)
                 if ballot == record.promised and record.sequence > sequence:
                     # The proposer takes this reply to mean that the original promise was already sent.
                     sequence = record.sequence
@@ -79,7 +83,7 @@ class Acceptor:
             if ballot <= floor:
                 accepted.append(0)
                 registers.append(None)
-                refusals.append(Refusal(key, floor, True))
+                refusals[index] = Refusal(key, floor, True)
                 continue
             accepted.append(record.accepted)
             registers.append(record.register if record.accepted != known[index] else None)
@@ -92,22 +96,14 @@ class Acceptor:
 
         Returns an ordinary request with the Accepts that may go on to `accept`, and the refusals of the others.
         """
-        keys, versions, registers = request.accept_keys, request.accept_versions, request.accept_registers
         refusals: dict[int, Refusal] = {}
-        if self.promise_floor and min(versions) >> ballots.STEP_BITS < self.promise_floor:
+        if self.promise_floor and min(request.accept_versions) >> ballots.STEP_BITS < self.promise_floor:
             refusals = self._below_promise_floor(request)
         if type(request) is TakeOver:
             refusals = self._refuse_take_overs(request) | refusals
         elif not refusals:
             return request, []
-        if refusals:
-            granted = [index for index in range(len(keys)) if index not in refusals]
-            keys = tuple([keys[index] for index in granted])
-            versions = tuple([versions[index] for index in granted])
-            registers = tuple([registers[index] for index in granted])
-        prepares = (request.prepare_keys, request.prepare_ballots, request.prepare_known)
-        passed = Proposals(request.number, *prepares, keys, versions, registers, request.begins, epoch=request.epoch)
-        return passed, list(refusals.values())
+        return without_accepts(request, refusals), list(refusals.values())
 
     def _below_promise_floor(self, request: Proposals) -> dict[int, Refusal]:
         """Refuse, by index, the new votes that could break a promise which a crash has lost (P5)."""
@@ -139,33 +135,33 @@ class Acceptor:
 
     def accept(
         self, keys: Sequence[bytes], versions: Sequence[int], registers: Sequence[bytes], begin: bool = False
-    ) -> tuple[list[Refusal], int]:
-        """Phase 2b. Returns refusals, and the sequence number of the journal row to wait for.
+    ) -> tuple[dict[int, Refusal], int]:
+        """Phase 2b. Returns the refusals by index, and the sequence number of the journal row to wait for.
 
         With `begin`, a proposer of release 0.2.0 or earlier claims that the keys were never written. If that is
         false its disk has lost data, which a refusal at its own ballot tells it.
         """
         resident, store = self.records.resident, self.store
-        refusals: list[Refusal] = []
+        refusals: dict[int, Refusal] = {}
         sequence = 0
-        for key, version, register in zip(keys, versions, registers, strict=True):
-            record = resident[key]
+        for index, key in enumerate(keys):
+            record, version, register = resident[key], versions[index], registers[index]
             ballot = version >> ballots.STEP_BITS
             if version == record.accepted and register != record.register:
                 # (I2) Either copy may be the damaged one, so neither replaces the other, and neither node stops.
                 self.conflicts += 1
-                refusals.append(Refusal(record.key, record.promised, False))
+                refusals[index] = Refusal(record.key, record.promised, False)
                 continue
             if ballot < record.promised:
                 if version <= record.accepted and ballot == ballots.ballot_of(record.accepted) and not begin:
                     # A retransmission of a step accepted before the promise is still acknowledged.
                     sequence = max(sequence, record.sequence)
                 else:
-                    refusals.append(Refusal(record.key, record.promised, False))
+                    refusals[index] = Refusal(record.key, record.promised, False)
                 continue
             record.used = True
             if begin and record.accepted and not descends(record.register, register):
-                refusals.append(Refusal(record.key, ballot, False))
+                refusals[index] = Refusal(record.key, ballot, False)
                 continue
             if version <= record.accepted:
                 # The record already includes this step of the same ballot, but may not be durable yet (B10).
@@ -173,7 +169,7 @@ class Acceptor:
                     sequence = record.sequence
                 continue
             if not record.promised and version <= self.floor:
-                refusals.append(Refusal(record.key, ballots.ballot_of(self.floor), True))
+                refusals[index] = Refusal(record.key, ballots.ballot_of(self.floor), True)
                 continue
             sequence = store.vote(record, ballot, version, register)
         return refusals, sequence
@@ -243,7 +239,7 @@ class Acceptor:
         for index in dropped:
             record = resident[keys[index]]
             self.raise_time_floor(highest_timestamp(record.register))
-            self.store.drop_tombstone(record)
+            self.store.delete(record)
         if dropped:
             self.raise_floor(max([versions[index] for index in dropped]))
         return dropped
@@ -266,7 +262,8 @@ class Acceptor:
     def purge(self, keys: Sequence[bytes]) -> None:
         """Delete the records of keys whose slots have moved away. The floor stays."""
         for key in keys:
-            self.store.purge(self.records.resident[key])
+            if not (record := self.records.resident[key]).is_void:
+                self.store.delete(record)
 
     def raise_floor(self, version: int) -> None:
         """Refuse versions up to this one for keys without a record."""

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-from msgspec.structs import replace
-
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor, Promises
@@ -17,6 +15,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.forward.recent_lookups import RecentLookups
 from paxoskv.paxos.forward.result_cache import ResultCache
+from paxoskv.paxos.granted import without_accepts, without_prepares, without_short_accepts
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
 from paxoskv.paxos.messages import (
     Accepted,
@@ -110,6 +109,7 @@ class AcceptorService:
         )
 
     def _apply(self, sender: int, message: Proposals) -> None:
+        """Vote, journal what was granted, and reply. Each refusal removes its step from `message` (D3)."""
         acceptor = self._acceptor
         answers: list[Message] = []
         sequence = 0  # The journal row that the answers wait for.
@@ -122,13 +122,14 @@ class AcceptorService:
             promises = acceptor.prepare(
                 message.prepare_keys, message.prepare_ballots, message.prepare_known, acceptor.promise_floor
             )
-            refusals, sequence = promises.refusals, promises.sequence
+            sequence = promises.sequence
             if not self._context.joining:
                 answers = _split_promises(
                     message, promises, acceptor.floor, acceptor.time_floor, self._context.capacity.batch_bytes
                 )
-            if refusals and acceptor.promise_floor:
-                message = _without_prepares(message, refusals)
+            if promises.refusals:
+                refusals += promises.refusals.values()
+                message = without_prepares(message, promises.refusals)
         if message.accept_keys:
             is_take_over = type(message) is TakeOver
             message, screened = acceptor.screen(message)
@@ -139,12 +140,15 @@ class AcceptorService:
             refused, accept_sequence = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
             )
-            refused += screened
+            if refused:
+                message = without_accepts(message, refused)
+                shortened = None if shortened is None else without_short_accepts(shortened, refused)
+            exceptions = (*refused.values(), *screened)
             # Accepted must follow the promises, because the proposer retires a fully acknowledged batch.
-            answers.append(Accepted(message.number, tuple(refused)))
+            answers.append(Accepted(message.number, exceptions))
             if accept_sequence > sequence:
                 sequence = accept_sequence
-            refusals += refused
+            refusals += exceptions
         if sequence == acceptor.store.sequence:
             self._durability.journal(message, shortened)
             if shortened is not None:
@@ -234,24 +238,11 @@ class AcceptorService:
         )
 
 
-def _without_prepares(message: Proposals, refusals: list[Refusal]) -> Proposals:
-    """Remove refused Prepares, which a replay of the journal might grant because it applies no promise floor."""
-    refused = {refusal.key for refusal in refusals}
-    granted = [index for index, key in enumerate(message.prepare_keys) if key not in refused]
-    return replace(
-        message,
-        prepare_keys=tuple([message.prepare_keys[index] for index in granted]),
-        prepare_ballots=tuple([message.prepare_ballots[index] for index in granted]),
-        prepare_known=tuple([message.prepare_known[index] for index in granted]),
-        encoded=b"",
-    )
-
-
 def _split_promises(
     message: Proposals, promises: Promises, floor: int, time_floor: int, bytes_max: int
 ) -> list[Message]:
     """Build the reply to a batch's Prepares, in parts that each fit a frame."""
-    accepted, registers, refusals, _ = promises
+    accepted, registers, refusals = promises.accepted, promises.registers, promises.refusals.values()
     if not any(registers):
         return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor, time_floor)]
     bounds = [0]

@@ -124,24 +124,14 @@ class Recovery:
             acceptor.raise_promise_floor(message.promise_floor)
         else:
             if isinstance(message, Shortened):
-                message, skipped = self._short_accepts.expand_entry(message)
-                for key, ballot in skipped.items():
-                    self._keep_promise(key, ballot)
+                message = self._short_accepts.expand_entry(message)
+            # The rules skip the steps that the record already includes. They also meet the refused steps that releases
+            # up to 0.5.0 have journaled, so a replay must not force a vote.
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
         # A replayed entry is already durable.
         acceptor.store.end_iteration()
         acceptor.store.committed(acceptor.store.sequence - 1)
-
-    def _keep_promise(self, key: bytes, ballot: int) -> None:
-        """Store the promise that goes with a skipped vote (U3).
-
-        A checkpoint may have saved a purge that the journal has lost. The promise gives the key a record again, so the
-        repeated purge finds and journals it. Otherwise nothing in the journal would cancel the vote. If the slot then
-        returned with the vote's base, a second replay would apply that vote, and skip the later ones on the same base.
-        """
-        if ballot > (record := self._records.resident[key]).promised:
-            self._acceptor.store.promise(record, ballot)
 
     def _is_checkpointed(self, entry: Proposals | Shortened | GcRequest | SyncPage | MapState | Purged) -> bool:
         """Whether the entry precedes the stored map state, as after a crash just before the journal is trimmed.
@@ -173,11 +163,11 @@ class Recovery:
             # The floor goes last, after every record that replay would otherwise refuse.
             self._saved = self._due
             return [(FLOOR_KEY, self._due)]
-        if self._acceptor.store.is_dropping():
+        if self._acceptor.store.is_deleting():
             for index, (key, _) in enumerate(blobs):
-                tombstone = self._acceptor.store.tombstone_to_keep(key, self._row)
-                if tombstone is not None:
-                    blobs[index] = (key, tombstone)
+                kept = self._acceptor.store.record_to_keep(key, self._row)
+                if kept is not None:
+                    blobs[index] = (key, kept)
                     self._records.mark_dirty(self._records.resident[key])
         return blobs
 

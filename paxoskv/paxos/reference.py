@@ -595,7 +595,8 @@ class CollectingProposer(Proposer):
         A take-over sends a write before its origin has heard of the others' floors. If one of them refuses it, the
         horizon of the retry is often above that first attempt, and B6 would make a first write's outcome unknown. But
         collection needs every replica, and this node confirms no tombstone that has the write while it is busy. The
-        lineage is therefore complete for this write, and it may count as first sent at its latest ballot (P7).
+        lineage is therefore complete for this write, and B6 need not apply to this node's own retries (P7). It does
+        apply to a copy that the engine forwards to another node, because that copy can outlive this call.
 
         Counterexamples: the node confirms although it is busy, or P7 is applied to a write that did not keep it busy.
         Either way the lineage entry is collected, and the retry applies the write again.
@@ -615,9 +616,10 @@ class CollectingProposer(Proposer):
                     return results[version]
             while True:
                 version, parent = yield from self._next_step()
-                if first_sent is None or own is not None:  # (P7)
+                if first_sent is None:
                     first_sent = version.ballot
-                if not has_applied(parent, self.node, write.number) and first_sent <= parent.horizon.version.ballot:
+                may_be_collected = own is None and first_sent <= parent.horizon.version.ballot  # (P7)
+                if may_be_collected and not has_applied(parent, self.node, write.number):
                     return UNKNOWN  # (B6)
                 register, results[version] = apply_copy(parent, write, version, timestamp)
                 if (yield from self._propose(Vote(version, register))):

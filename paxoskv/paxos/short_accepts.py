@@ -15,7 +15,6 @@ from zlib_ng.zlib_ng import crc32
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.rare_branches import RareBranch
-from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.messages import Proposals, Shortened
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import with_value_of, without_value_of
@@ -87,13 +86,16 @@ class ShortAccepts:
         registers = [self._rebuild(message, index) for index in range(len(keys))]
         return replace(message.request, accept_registers=tuple(registers))
 
-    def expand_entry(self, entry: Shortened) -> tuple[Proposals, dict[bytes, int]]:
-        """Return the part of a journal entry that a replay must apply (U3), and the ballots of the votes that it skips.
+    def expand_entry(self, entry: Shortened) -> Proposals:
+        """Return the part of a journal entry that a replay must apply (U3). Raises DamagedBase.
 
-        The acceptor had each base when it wrote the entry, and a replay repeats all changes in order. So a record is at
-        another version only if a checkpoint has saved a later state of it. That state either includes this vote or a
-        higher one, or follows a drop or purge of the key. In both cases the vote has no effect that lasts. Raises
-        DamagedBase.
+        The acceptor had each base when it wrote the entry. The journal has only granted steps (D3), so a replay takes
+        a record through the states that it had then, and no others. The record is therefore at another version only if
+        a checkpoint has saved a later state of it, and there are two such cases:
+
+        - The record has not been deleted since the vote. The saved state then has this vote or a higher one.
+        - It has been dropped or purged. A checkpoint saves a deletion only once it is committed (C2), so the deletion
+          follows in the journal. Replaying it would erase the vote, and every later entry finds what it found then.
         """
         request, resident = entry.request, self._records.resident
         keys, versions = request.accept_keys, request.accept_versions
@@ -102,13 +104,12 @@ class ShortAccepts:
         self._latest = {}
         registers = tuple([self._rebuild(entry, index) for index in kept])
         self.replay_bytes += sum(map(len, registers))
-        whole = replace(
+        return replace(
             request,
             accept_keys=tuple([keys[index] for index in kept]),
             accept_versions=tuple([versions[index] for index in kept]),
             accept_registers=registers,
         )
-        return whole, {keys[index]: ballot_of(versions[index]) for index in sorted({*range(len(keys))} - {*kept})}
 
     def _rebuild(self, message: Shortened, index: int) -> bytes:
         key, short = message.request.accept_keys[index], message.request.accept_registers[index]

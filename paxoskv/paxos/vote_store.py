@@ -13,8 +13,8 @@ from paxoskv.core.records.cache import DIRTY
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import EMPTY, EXPIRING, KIND_MASK, PRESENT, is_tombstone
 
-_KEEPS_TOMBSTONE: Final = RareBranch("checkpoint keeps a dropped tombstone", "paxos")
-_TRIMS_UNREPORTED_DROP: Final = RareBranch("checkpoint trims an unreported drop", "paxos")
+_KEEPS_RECORD: Final = RareBranch("checkpoint keeps a deleted record", "paxos")
+_TRIMS_UNREPORTED_DELETION: Final = RareBranch("checkpoint trims an unreported deletion", "paxos")
 
 
 class VoteStore:
@@ -33,13 +33,13 @@ class VoteStore:
         self.deleted_or_expiring: list[Record] = []
         """Records that were deleted or given an expiry in this iteration."""
         self.dropped = 0
-        """Tombstones that the next checkpoint has to remove from storage."""
+        """Dropped and purged records that the next checkpoint has to remove from storage."""
         self._changed: list[Record] = []
         self._changes: deque[tuple[int, list[Record]]] = deque()
         self._floors: deque[tuple[int, int]] = deque()
         """(sequence number, floor) for the last durable floor and all later ones."""
-        self._dropped: dict[bytes, tuple[int, bytes]] = {}
-        """Uncommitted drops, by key: (sequence number, the encoded tombstone record)."""
+        self._deleted: dict[bytes, tuple[int, bytes]] = {}
+        """Uncommitted drops and purges, by key: (sequence number, the encoded record)."""
 
     def promise(self, record: Record, ballot: int) -> int:
         """Store a promise, and return its journal row."""
@@ -95,15 +95,10 @@ class VoteStore:
         record.register = EMPTY
         record.disown()
 
-    def drop_tombstone(self, record: Record) -> None:
-        """Erase a collected tombstone. Checkpoints keep it until the drop is committed."""
-        self._dropped[record.key] = (self.sequence, record.to_blob())
+    def delete(self, record: Record) -> None:
+        """Erase a record by a drop or a purge. Checkpoints keep the record until that deletion is committed (C2)."""
+        self._deleted[record.key] = (self.sequence, record.to_blob())
         self.erase(record)
-
-    def purge(self, record: Record) -> None:
-        """Erase the record of a key whose slot has moved away."""
-        self.erase(record)
-        self.dropped += 1
 
     def checkpoint_begins(self) -> None:
         """Restart the counts of work for the next checkpoint."""
@@ -122,25 +117,28 @@ class VoteStore:
             found = floor
         return found
 
-    def tombstone_to_keep(self, key: bytes, row: int) -> bytes | None:
-        """Return the dropped tombstone, if any, that a checkpoint of the rows up to `row` must write for the key (C2).
+    def record_to_keep(self, key: bytes, row: int) -> bytes | None:
+        """Return the deleted record, if any, that a checkpoint of the rows up to `row` must write for the key (C2).
 
-        A tombstone stays in storage until its drop is committed, or a crash could leave neither tombstone nor floor.
-        A drop up to `row` is committed, even if `committed` has not reported it yet. The checkpoint trims it together
-        with the votes that follow it, so it must write those.
+        A record stays in storage until its deletion is committed. Otherwise a crash could lose the journal entry of a
+        deletion that storage already has. A drop would then leave neither tombstone nor floor. A purge would leave
+        votes in the journal that nothing cancels, and a replay after the slot has returned would cast them again.
+
+        A deletion up to `row` is committed, even if `committed` has not reported it yet. The checkpoint trims it
+        together with the votes that follow it, so it must write those.
         """
-        dropped = self._dropped.get(key)
-        if dropped is None:
+        deleted = self._deleted.get(key)
+        if deleted is None:
             return None
-        if dropped[0] <= row:
-            _TRIMS_UNREPORTED_DROP.hit()
+        if deleted[0] <= row:
+            _TRIMS_UNREPORTED_DELETION.hit()
             return None
-        _KEEPS_TOMBSTONE.hit()
-        return dropped[1]
+        _KEEPS_RECORD.hit()
+        return deleted[1]
 
-    def is_dropping(self) -> bool:
-        """Whether any drop is uncommitted."""
-        return bool(self._dropped)
+    def is_deleting(self) -> bool:
+        """Whether any drop or purge is uncommitted."""
+        return bool(self._deleted)
 
     def _touch(self, record: Record) -> None:
         """Mark a record dirty and keep its previous state for reads.
@@ -192,8 +190,8 @@ class VoteStore:
         self.durable = sequence
         while len(self._floors) > 1 and self._floors[1][0] <= sequence:
             self._floors.popleft()
-        if self._dropped:
-            self._end_drops()
+        if self._deleted:
+            self._end_deletions()
         rows = self._changes
         changed_since: dict[Record, None] = {}
         while rows and rows[0][0] <= sequence:
@@ -206,11 +204,11 @@ class VoteStore:
             # Without trimming, a key that changes during every commit would keep its whole history.
             record.prior = _cut(record.prior, sequence)
 
-    def _end_drops(self) -> None:
-        """Discard the records whose drop is committed."""
+    def _end_deletions(self) -> None:
+        """Discard the records whose deletion is committed."""
         records = self._records
-        for key in [key for key, (row, _) in self._dropped.items() if row <= self.durable]:
-            del self._dropped[key]
+        for key in [key for key, (row, _) in self._deleted.items() if row <= self.durable]:
+            del self._deleted[key]
             self.dropped += not records.discard(records.resident[key])
 
     def end_iteration(self) -> None:

@@ -14,9 +14,13 @@ class Rules:
     def catches(self, rule, name, where, old, new, *arguments, also=()):
         """Declare that the decorated test, called with `arguments`, fails once `old` becomes `new` in `where`."""
         mutant = Mutant(name, rule, f"paxoskv.{where}", old, new, tuple([f"paxoskv.{module}" for module in also]))
+        return self.catches_mutant(mutant, *arguments)
+
+    def catches_mutant(self, mutant, *arguments):
+        """Like `catches`, for a mutant that the simulators share."""
 
         def register(test):
-            self._cases.append(pytest.param(test, arguments, mutant, id=f"{rule}-{name}"))
+            self._cases.append(pytest.param(test, arguments, mutant, id=f"{mutant.rule}-{mutant.name}"))
             return test
 
         return register

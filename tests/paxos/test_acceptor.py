@@ -35,19 +35,19 @@ def test_a_ballot_is_promised_once() -> None:
     """A restarted proposer could otherwise reuse a ballot (B9)."""
     voter = acceptor()
     ballot = ballots.make_ballot(3, 1)
-    assert voter.prepare([KEY], [ballot], [0])[2] == []
-    [refusal] = voter.prepare([KEY], [ballot], [0])[2]
+    assert voter.prepare([KEY], [ballot], [0])[2] == {}
+    [refusal] = voter.prepare([KEY], [ballot], [0]).refusals.values()
     assert refusal.promised == ballot
     assert voter.prepare([KEY], [ballots.make_ballot(2, 9)], [0])[2]
-    assert voter.prepare([KEY], [ballots.make_ballot(3, 2)], [0])[2] == []
+    assert voter.prepare([KEY], [ballots.make_ballot(3, 2)], [0])[2] == {}
 
 
 def test_an_accept_below_the_promise_is_refused_and_one_at_it_is_not() -> None:
     voter = acceptor()
     voter.prepare([KEY], [ballots.make_ballot(3, 1)], [0])
-    [refusal], _ = voter.accept([KEY], [version(2, 2, 1)], [value(b"old")])
+    [refusal] = voter.accept([KEY], [version(2, 2, 1)], [value(b"old")])[0].values()
     assert refusal.promised == ballots.make_ballot(3, 1)
-    assert voter.accept([KEY], [version(3, 1, 1)], [value(b"new")])[0] == []
+    assert voter.accept([KEY], [version(3, 1, 1)], [value(b"new")])[0] == {}
 
 
 def test_an_earlier_step_of_the_same_ballot_changes_nothing_and_waits_for_the_later_ones_commit() -> None:
@@ -55,7 +55,7 @@ def test_an_earlier_step_of_the_same_ballot_changes_nothing_and_waits_for_the_la
     _, first = voter.accept([KEY], [version(1, 1, 2)], [value(b"second")])
     voter.store.end_iteration()
     refusals, wait = voter.accept([KEY], [version(1, 1, 1)], [value(b"first")])
-    assert refusals == []
+    assert refusals == {}
     assert wait == first, "the later step may not be durable yet (B10)"
     assert voter.records.resident[KEY].register == value(b"second")
 
@@ -66,7 +66,7 @@ def test_only_steps_accepted_before_a_higher_promise_are_still_acknowledged() ->
     voter.accept([KEY], [version(2, 1, 2)], [value(b"second")])
     voter.prepare([KEY], [ballots.make_ballot(3, 2)], [0])
     for step, text in ((1, b"first"), (2, b"second")):
-        assert voter.accept([KEY], [version(2, 1, step)], [value(text)]) == ([], voter.store.sequence)
+        assert voter.accept([KEY], [version(2, 1, step)], [value(text)]) == ({}, voter.store.sequence)
     assert voter.accept([KEY], [version(2, 1, 3)], [value(b"third")])[0]
     assert voter.accept([KEY], [version(1, 3, 1)], [value(b"older")])[0]
     assert voter.accept([KEY], [version(2, 1, 1)], [value(b"anew")], begin=True)[0], (
@@ -81,7 +81,8 @@ def test_a_repeated_prepare_is_answered_once_the_promise_is_durable() -> None:
     ballot = ballots.make_ballot(3, 1)
     _, _, _, first = voter.prepare([KEY], [ballot], [0])
     voter.store.end_iteration()
-    _, _, [refusal], wait = voter.prepare([KEY], [ballot], [0])
+    _, _, refusals, wait = voter.prepare([KEY], [ballot], [0])
+    [refusal] = refusals.values()
     assert (refusal.promised, wait) == (ballot, first)
     assert voter.prepare([KEY], [ballots.make_ballot(2, 1)], [0])[3] == 0, (
         "a lower ballot is refused without waiting for a commit"
@@ -91,7 +92,7 @@ def test_a_repeated_prepare_is_answered_once_the_promise_is_durable() -> None:
 def test_a_version_carries_one_register() -> None:
     voter = acceptor()
     voter.accept([KEY], [version(1, 1, 1)], [value(b"one")])
-    [refusal], _ = voter.accept([KEY], [version(1, 1, 1)], [value(b"another")])
+    [refusal] = voter.accept([KEY], [version(1, 1, 1)], [value(b"another")])[0].values()
     assert (refusal.key, voter.conflicts, voter.records.resident[KEY].register) == (KEY, 1, value(b"one"))
 
 

@@ -199,7 +199,7 @@ def retry_after_a_collection(node):
 
 
 @catches("B6", "no horizon", PROPOSER + "write", "first_sent <= parent.horizon.version.ballot", "False")
-@catches("P7", "applied to every write", PROPOSER + "write", "first_sent is None or own is not None", "True")
+@catches("P7", "applied to every write", PROPOSER + "write", "= own is None and", "= False and")
 def test_a_write_whose_lineage_entry_was_collected_is_not_applied_again():
     assert retry_after_a_collection(OUTSIDER) == (UNKNOWN, None)
 
@@ -261,7 +261,7 @@ def test_a_late_take_over_does_not_hide_a_collection_from_a_retry():
     assert cluster.read(2).finish() is None
 
 
-@catches("P7", "first ballot kept", PROPOSER + "write", "first_sent is None or own is not None", "first_sent is None")
+@catches("P7", "no exemption", PROPOSER + "write", "= own is None and", "=")
 def test_a_take_over_that_a_floor_refuses_has_a_known_outcome():
     cluster = Cluster()
     cluster.collect_another_key((2, 3), round_=5)
@@ -464,7 +464,7 @@ def test_collection_is_safe_with_crashes_and_late_take_overs():
         (P6, "self.floors.version > base", "False"),
         (P6, "self.floors.time > horizon.time", "False"),
         (ACCEPTOR + "_can_drop", "not self.is_busy", "True"),
-        (PROPOSER + "write", "first_sent is None or own is not None", "True"),
+        (PROPOSER + "write", "= own is None and", "= False and"),
     ],
     ids=["P6: base", "P6: time floor", "P7: busy", "P7: every write"],
 )

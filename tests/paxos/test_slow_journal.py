@@ -67,7 +67,7 @@ def test_a_checkpoint_that_begins_before_a_drop_is_reported_keeps_the_next_vote(
     cluster.call(ABC, DELETE, key=key)
     cluster.run_among(seconds=30, until=lambda: any(map(is_drop, cluster.packets)))
     run(cluster, among(*ABC), 0.01, journals=(1, 3))
-    assert cluster.engine(2).acceptor.store.is_dropping()
+    assert cluster.engine(2).acceptor.store.is_deleting()
 
     # Node 3 promises but misses the Accept, so the write needs node 2's vote.
     write = Operation(PUT, key, b"new")

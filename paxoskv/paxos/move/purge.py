@@ -63,7 +63,8 @@ class Purge(Component):
 
     def deadline(self) -> float:
         """Return when the next page is due."""
-        # A checkpoint could delete records that, after a crash, the older map on disk would still need.
+        # Once the map is durable, so are all earlier changes of these records. The record that a checkpoint keeps in
+        # place of a purged one (C2) is then the durable one, which the older map would need after a crash.
         return self._wake if self.is_needed and self._store.durable.epoch == self._context.epoch else inf
 
     def tick(self) -> None:

@@ -37,10 +37,12 @@ class ForwardedRequest:
 class Draft:
     """The latest register of an owned key, and its version. Each step taken here is part of the next Accept."""
 
-    __slots__ = ("ballot", "register", "step")
+    __slots__ = ("ballot", "pinned", "register", "step")
 
-    def __init__(self, version: int, encoded: bytes) -> None:
+    def __init__(self, version: int, encoded: bytes, pinned: Operation | None = None) -> None:
         self.ballot = ballots.ballot_of(version)
+        self.pinned = pinned
+        """A write of this node whose lineage entry cannot have been collected, so no horizon applies to it (P7)."""
         self.step = version & ballots.STEP_MAX
         """0 until something has been applied at this ballot."""
         self.register = registers.decode(encoded)
@@ -78,7 +80,7 @@ class Draft:
         number = operation.number
         if last is not None and number <= last[0]:
             return _duplicate_result(tail, operation, last, value_bytes_max)
-        if tail.horizon and operation.exposed <= ballots.ballot_of(tail.horizon):
+        if tail.horizon and operation.exposed <= ballots.ballot_of(tail.horizon) and operation is not self.pinned:
             # The operation may have been applied, and its entry collected along with a tombstone (B6).
             return Result(UNKNOWN, None, 0)
         self.expire(wall_ms)

@@ -284,12 +284,11 @@ class KeyState:
         assert self.phase is Phase.PREPARING
         assert self.promises.has_quorum()
         self.phase = Phase.OWNING
-        if self.taken_over_by is not None:
-            # This node confirms no tombstone while its record is busy, so the write's lineage entry cannot have been
-            # collected. The write may therefore count as first sent at this ballot, which is above any horizon (P7).
-            self.taken_over_by.exposed = self.ballot
         base = self.base_register if self.base_version else registers.beginning(self.floor, self.time_floor)
-        self.draft = Draft(self.ballot << ballots.STEP_BITS, base)
+        # (P7) This node confirms no tombstone while its record is busy, so the base's lineage is complete for a write
+        # that has kept the record busy since its take-over. That holds only for this node's own evaluation. A forwarded
+        # copy can outlive the busy record, so it keeps the ballot at which the write was first sent.
+        self.draft = Draft(self.ballot << ballots.STEP_BITS, base, self.taken_over_by)
         self.base_register = self.known_register = registers.EMPTY
 
     def resume_ownership(self, version: int, register: bytes, is_unconfirmed: bool = False) -> None:

@@ -378,7 +378,8 @@ class Proposer(Component):
         """Finish phase 1, now that a quorum has promised. Later promises are ignored."""
         if not state.base_version and ballots.ballot_of(state.floor) >= state.ballot:
             # Acceptors that have a record promise regardless of their floor. The floor becomes the new register's
-            # horizon, and operations first sent at or below the horizon never get a result.
+            # horizon, and operations first sent at or below the horizon never get a result. The safety of moves
+            # also relies on a new ballot being above its horizon, so this is more than a way to avoid unknown outcomes.
             state.note_ballot(ballots.ballot_of(state.floor))
             self.renew_ballot(state)
             return

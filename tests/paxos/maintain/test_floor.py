@@ -87,7 +87,7 @@ def test_a_key_without_a_record_is_promised_to_ballots_above_the_floors(
     acceptor: Acceptor, ballot: int, is_refused: bool
 ) -> None:
     _, _, refusals, wait = acceptor.prepare([KEY], [ballot], [0])
-    assert refusals == ([Refusal(KEY, FLOOR_BALLOT, True)] if is_refused else [])
+    assert refusals == ({0: Refusal(KEY, FLOOR_BALLOT, True)} if is_refused else {})
     assert wait == (0 if is_refused else acceptor.store.sequence), "a refusal need not wait for the disk"
     assert acceptor.records.resident[KEY].promised == (0 if is_refused else ballot)
 
@@ -100,7 +100,7 @@ def test_a_key_without_a_record_accepts_versions_above_the_floor(
     acceptor: Acceptor, wanted: int, is_refused: bool
 ) -> None:
     refusals, wait = acceptor.accept([KEY], [wanted], [encoded_register(b"v")])
-    assert refusals == ([Refusal(KEY, FLOOR_BALLOT, True)] if is_refused else [])
+    assert refusals == ({0: Refusal(KEY, FLOOR_BALLOT, True)} if is_refused else {})
     assert wait == (0 if is_refused else acceptor.store.sequence)
     assert acceptor.records.resident[KEY].accepted == (0 if is_refused else wanted)
 
@@ -109,10 +109,10 @@ def test_the_floor_does_not_apply_to_a_key_with_a_record(acceptor: Acceptor) -> 
     acceptor.floor = 0
     acceptor.prepare([KEY], [ballots.make_ballot(2, 1)], [0])
     acceptor.floor = FLOOR
-    assert acceptor.accept([KEY], [version(2, 1, 1)], [encoded_register(b"v")])[0] == []
-    assert acceptor.prepare([KEY], [ballots.make_ballot(3, 1)], [0])[2] == []
+    assert acceptor.accept([KEY], [version(2, 1, 1)], [encoded_register(b"v")])[0] == {}
+    assert acceptor.prepare([KEY], [ballots.make_ballot(3, 1)], [0])[2] == {}
     # A promise alone also counts as a record.
-    [refusal] = acceptor.prepare([KEY], [ballots.make_ballot(2, 3)], [0])[2]
+    [refusal] = acceptor.prepare([KEY], [ballots.make_ballot(2, 3)], [0]).refusals.values()
     assert refusal == Refusal(KEY, ballots.make_ballot(3, 1), False)
 
 

@@ -169,9 +169,9 @@ def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor
     acceptor.prepare([KEY], [ballots.make_ballot(9, 1)], [0])
     acceptor.store.end_iteration()
     acceptor.store.committed(acceptor.store.sequence - 3)
-    assert acceptor.store.tombstone_to_keep(KEY, 0) == tombstone
+    assert acceptor.store.record_to_keep(KEY, 0) == tombstone
     acceptor.store.committed(acceptor.store.sequence - 1)
-    assert acceptor.store.tombstone_to_keep(KEY, 0) is None
+    assert acceptor.store.record_to_keep(KEY, 0) is None
 
 
 def test_replay_drops_a_stale_record_that_it_recreated() -> None:

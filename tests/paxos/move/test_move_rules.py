@@ -381,6 +381,7 @@ def test_nothing_is_purged_before_the_map_is_durable():
     cluster.engine(1).offer_map(final, cluster.now)
     cluster.tick(0.1, 1)
     cluster.load(1)
+    assert cluster.record(1, key).accepted == version
     cluster.checkpoint(1)
     cluster.crash(1)
     cluster.restart(1)

@@ -4,6 +4,7 @@ import random
 
 import pytest
 from harness.moves import KEY, MovingCluster, key_where
+from harness.mutants import JOURNALS_REFUSED_ACCEPTS, SAVES_UNCOMMITTED_PURGE
 from harness.rules import Rules
 
 from paxoskv.core import features
@@ -12,7 +13,8 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, CONDITION_FAILED, DELETE, EXPIRE, NEVER, OK, PUT, Operation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.admission.pending_loads import changes_bytes
-from paxoskv.paxos.messages import LacksBase, Proposals, Purged, Shortened, TakeOver
+from paxoskv.paxos.ballot import make_ballot
+from paxoskv.paxos.messages import LacksBase, Proposals, Purged, Shortened, SyncPage, TakeOver
 from paxoskv.paxos.register import user_view
 from paxoskv.paxos.short_accepts import DamagedBase
 from paxoskv.wire import paxos
@@ -21,6 +23,7 @@ ABC = (1, 2, 3)
 VALUE = bytes(range(256)) * 16
 SHORT = "paxos.short_accepts:ShortAccepts."
 ROUNDS = "paxos.propose.rounds:Rounds."
+APPLY = "paxos.acceptor_service:AcceptorService._apply"
 rules = Rules()
 catches = rules.catches
 
@@ -300,15 +303,69 @@ def test_a_replay_skips_the_votes_of_a_key_whose_purge_a_checkpoint_has_saved(re
     assert value_at(cluster, 1, key) == (VALUE + b"ab" if returns else None)
 
 
-@catches("U3", "no promise", "paxos.recovery:Recovery._keep_promise", "ballot > (record", "0 > (record")
-def test_a_skipped_vote_does_not_return_when_its_purge_is_lost_and_its_base_comes_back():
-    cluster = MovingCluster(5, take_over=True)
+def raise_floors(cluster):
+    """Collect a tombstone with a higher ballot than node 1's first one."""
+    nodes = (*cluster.up[1:], 1)
+    cluster.put(nodes, b"", b"deleted")
+    assert cluster.call(nodes, DELETE, None, b"deleted").status == OK
+    cluster.collect(nodes, b"deleted")
+    assert all(cluster.engine(node).acceptor.floor for node in nodes)
+
+
+def checkpoint_until(cluster, node, is_saved):
+    """Run a checkpoint until the condition holds, or else to its end."""
+    cluster.step_checkpoint(node)
+    while not is_saved() and cluster.nodes[node].checkpoint is not None:
+        cluster.step_checkpoint(node)
+
+
+@rules.catches_mutant(JOURNALS_REFUSED_ACCEPTS)
+def test_a_replay_does_not_put_a_refused_vote_between_a_short_vote_and_its_base():
+    first = b"a"
+    cluster = with_value(capacity=Capacity(tombstones=1))
+    raise_floors(cluster)
+    cluster.put(ABC, bytes(300_000), first)  # It ends the first sync page.
+
+    # Node 4 replaces node 3. It has the floor from the first page, and the key's page is on its way from node 2.
+    cluster.begin_move(ABC, (1, 2, 4))
+    cluster.run_among(seconds=5, until=lambda: any(KEY in each.message.keys for each in cluster.of(2, 4, SyncPage)))
+    held = cluster.of(2, 4)
+    cluster.packets = [each for each in cluster.packets if each not in held]
+    cluster.exchange(1, 2, 3, 4)
+
+    # Node 4 grants one write of a batch, and its floor refuses the other. Then its page brings the version before.
+    deadline = cluster.now + 1
+    cluster.submit(1, Operation(APPEND, KEY, b"1", deadline=deadline), Operation(PUT, first, b"x", deadline=deadline))
+    while not cluster.of(1, 4, Proposals):  # The short form is answered with LacksBase.
+        cluster.deliver((cluster.of(1, 4) or cluster.of(4, 1))[0])
+    [batch] = cluster.of(1, 4)
+    cluster.packets.remove(batch)
+    cluster.exchange(*ABC)
+    cluster.crash(1)
+    for packet in [batch, *held]:
+        cluster.deliver(packet, keep=True)
+    assert (value_at(cluster, 4, first), value_at(cluster, 4)) == (b"x", VALUE)
+    cluster.checkpoint(4)  # Those two rows are not committed yet, so they stay in the journal.
+    cluster.finish_move((2, 3, 4))
+    cluster.crash(3)
+
+    append(cluster, (2, 4), b" acknowledged")
+    bounce(cluster, 4)
+    cluster.restart(1)
+    assert cluster.get((1, 4)) == VALUE + b"1 acknowledged"
+
+
+@rules.catches_mutant(SAVES_UNCOMMITTED_PURGE, PUT)
+@pytest.mark.parametrize("unchosen", [APPEND, PUT], ids=["short vote", "whole vote"])
+def test_an_unchosen_vote_does_not_return_after_a_crash_during_its_purge(unchosen):
+    cluster = MovingCluster(5, take_over=True, capacity=Capacity(tombstones=1))
     key = key_where(cluster.map(1).begin_move(cluster.map(1).members, 3).finish_move(), lambda nodes, _: 1 not in nodes)
     disk, others = cluster.nodes[1].disk, (2, 3, 4, 5)
     cluster.put(cluster.up, VALUE, key)
+    raise_floors(cluster)
     cluster.checkpoint(1)
-    # Only node 1 votes for this append, and the others move the slot away from it.
-    cluster.submit(1, Operation(APPEND, key, b"unchosen", deadline=cluster.now + 0.001))
+    # Only node 1 votes for this write, and the others move the slot away from it.
+    cluster.submit(1, Operation(unchosen, key, b"unchosen", deadline=cluster.now + 0.001))
     cluster.packets.clear()
     while cluster.commit(1):
         pass
@@ -321,21 +378,35 @@ def test_a_skipped_vote_does_not_return_when_its_purge_is_lost_and_its_base_come
         entries = [paxos.CODEC.decode(entry) for _, row in disk.queued for entry in row]
         return any(type(entry) is Purged and key in entry.keys for entry in entries)
 
-    # A checkpoint saves the deletion, and the power fails before the purge is committed.
+    # A checkpoint has its chance to save the deletion, and the power fails before the purge is committed.
     cluster.run_among(seconds=10, until=is_purge_queued)
     assert is_purge_queued()
-    while key in disk.records:
-        cluster.step_checkpoint(1)
+    checkpoint_until(cluster, 1, lambda: key not in disk.records)
     bounce(cluster, 1)
     cluster.run_among(seconds=3)
     # The slot returns, and a checkpoint that does not finish saves the base again.
     cluster.begin_move(cluster.up, cluster.up, 0)
     cluster.finish_move(cluster.up)
-    while key not in disk.records:
-        cluster.step_checkpoint(1)
+    checkpoint_until(cluster, 1, lambda: disk.records.get(key) == cluster.record(1, key).to_blob())
     append(cluster, (2, 1, 3), b"acknowledged", key)
     bounce(cluster, 1)
     assert cluster.get((4, 1, 5), key) == VALUE + b"acknowledged"
+
+
+@catches("D3", "refused short vote journaled", APPLY, "without_short_accepts(shortened, refused)", "shortened")
+def test_the_granted_part_of_a_batch_is_still_journaled_in_short_form():
+    keys = (b"refused", b"granted")
+    cluster = with_value(*keys)
+    cluster.engine(3).receive(2, [Proposals(0, keys[:1], (make_ballot(99, 2),), (0,), (), (), ())], cluster.now)
+    cluster.end_iteration(3)
+    cluster.submit(1, *[Operation(APPEND, key, b"x", deadline=cluster.now + 1) for key in keys])
+    cluster.deliver(cluster.of(1, 3, Shortened)[0])
+    while cluster.commit(3):
+        pass
+    [entry] = map(paxos.CODEC.decode, cluster.nodes[3].disk.rows[-1])
+    assert entry.request.accept_keys == (b"granted",)
+    bounce(cluster, 3)
+    assert [value_at(cluster, 3, key) for key in keys] == [VALUE, VALUE + b"x"]
 
 
 @catches("U3", "no checkpoint", SHORT + "wants_checkpoint", "self.replay_bytes >", "0 >")

@@ -2,15 +2,16 @@
 
 import pytest
 from harness.moves import KEY, MovingCluster, key_where
+from harness.mutants import FORWARDS_RAISED_BALLOT
 from harness.rules import Rules
 
 from paxoskv.core.errors import OutcomeUnknown, Unavailable
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import APPEND, DELETE, OK, PUT, Operation
+from paxoskv.core.operations import APPEND, DELETE, OK, PUT, TAKE, Operation
 from paxoskv.core.retry import TIMESTAMP_MAX
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, make_ballot
-from paxoskv.paxos.messages import Promised, Proposals, Reserved, SyncPage, TakeOver
+from paxoskv.paxos.messages import GcRequest, Promised, Proposals, Reserved, SyncPage, TakeOver
 from paxoskv.wire import paxos
 
 ABC = (1, 2, 3)
@@ -179,7 +180,7 @@ def test_writes_that_a_crashed_node_misses_are_repaired_without_a_new_ballot():
     assert {key: cluster.record(1, key).accepted for key in versions} == versions
 
 
-@catches("P7", "old exposure kept", KEY_STATE + "become_owner", "self.taken_over_by is not None", "False")
+@catches("P7", "no exemption", KEY_STATE + "become_owner", "base, self.taken_over_by)", "base)")
 def test_a_node_that_has_missed_the_announcement_of_a_floor_inserts_with_a_known_outcome():
     cluster = MovingCluster(4, 3, take_over=True, sweeps=True, capacity=Capacity(tombstones=1))
     elsewhere = key_where(cluster.map(1), lambda nodes, home: 1 not in nodes)
@@ -255,7 +256,6 @@ def test_a_take_over_does_not_reveal_an_uncommitted_vote():
     assert not cluster.of(2, 3, TakeOver)
 
 
-@catches("P2", "promise not journaled", TAKE_OVERS + "promise_locally", "self._durability.journal_later", "id")
 def test_replay_does_not_cast_a_vote_that_the_local_promise_has_refused():
     cluster = owned_by(1)
     cluster.put(ABC, b"", b"other")
@@ -269,6 +269,17 @@ def test_replay_does_not_cast_a_vote_that_the_local_promise_has_refused():
     assert registers.user_view(cluster.record(2).register)[0] == b"a"
 
 
+@catches("P2", "promise not journaled", TAKE_OVERS + "promise_locally", "self._durability.journal_later", "id")
+def test_a_replay_restores_the_local_promise_once_a_later_row_is_committed():
+    cluster = owned_by(1)
+    append(cluster, 2, b"c")
+    promised = cluster.record(2).promised
+    cluster.packets.clear()
+    cluster.put((1, 2), b"", b"other")
+    bounce(cluster, 2)
+    assert cluster.record(2).promised == promised
+
+
 @catches("P3", "base ignored", REFUSE, "record.accepted > base", "False")
 @catches("P4", "own vote first", ROUNDS + "flush", "elif len(outbox.group.nodes) == 1:", "else:")
 def test_a_sender_that_has_missed_a_write_does_not_replace_it():
@@ -278,7 +289,7 @@ def test_a_sender_that_has_missed_a_write_does_not_replace_it():
     assert cluster.get(ABC) == b"abc"
 
 
-@catches("P3", "refused vote journaled", "paxos.acceptor:Acceptor.screen", "    if refusals:\n", "    if False:\n")
+@catches("P3", "refused vote journaled", "paxos.acceptor:Acceptor.screen", "(request, refusals)", "(request, ())")
 def test_a_refused_take_over_stays_refused_after_a_replay():
     cluster = owned_by(1)
     append_among(cluster, (1, 3), b"b")
@@ -372,8 +383,8 @@ def test_a_take_over_waits_for_its_reservation():
     "P5",
     "Prepare journaled",
     "paxos.acceptor_service:AcceptorService._apply",
-    "refusals and acceptor",
-    "0 and acceptor",
+    "without_prepares(message, promises.refusals)",
+    "message",
 )
 def test_a_restarted_sender_promises_no_ballot_that_it_may_have_used():
     cluster = lose_promise()
@@ -496,6 +507,102 @@ def test_a_sender_that_has_left_the_replicas_does_not_repeat_a_collected_write()
     cluster.run_among(seconds=5.0, until=lambda: operation.done)
     assert cluster.result(operation).status == OutcomeUnknown.status
     assert cluster.get((2, 3, 4)) is None
+
+
+class Delays:
+    """Runs a cluster, but holds back the messages that `is_delayed` selects, and the commits of node `hung`."""
+
+    def __init__(self, cluster):
+        self.cluster, self.held, self.hung = cluster, [], None
+        self.is_delayed = lambda packet: False
+
+    def run(self, seconds, until=lambda: False):
+        cluster, end = self.cluster, self.cluster.now + seconds
+        while cluster.now < end and not until():
+            if not cluster.packets:
+                if not any([cluster.load(node) or (node != self.hung and cluster.commit(node)) for node in ABC]):
+                    cluster.tick(0.002)
+            elif self.is_delayed(cluster.packets[0]):
+                self.held.append(cluster.packets.pop(0))
+            else:
+                cluster.deliver(cluster.packets[0])
+
+    def call(self, node, kind, key, value=None):
+        operation = Operation(kind, key, value, deadline=self.cluster.now + 5)
+        self.cluster.submit(node, operation)
+        self.run(6, until=lambda: operation.done)
+        assert self.cluster.result(operation).status == OK
+        return self.cluster.result(operation).value
+
+    def release(self, source, target, kind):
+        """Deliver the oldest held message of this kind, if there is one."""
+        for packet in self.held:
+            if (packet.source, packet.target, type(packet.message)) == (source, target, kind):
+                self.held.remove(packet)
+                self.cluster.deliver(packet, keep=True)
+                return
+
+
+@rules.catches_mutant(FORWARDS_RAISED_BALLOT)
+def test_a_forwarded_take_over_that_outlives_its_origin_is_not_applied_again():
+    origin, home, third = ABC
+    cluster = MovingCluster(take_over=True, sweeps=True, capacity=Capacity(tombstones=1, backlog_bytes=10_000))
+    key = key_where(cluster.map(1), lambda _, its_home: its_home == home)
+    other, delays = b"{%s}other" % key, Delays(cluster)
+    # These writes reserve ballots, and their tombstone will raise all floors a little.
+    for node in (origin, home, origin, home):
+        delays.call(node, PUT, other, b"")
+        delays.run(0.3)
+    delays.call(home, DELETE, other)
+    delays.run(2)
+
+    def is_confirmation(packet):
+        return type(packet.message) is GcRequest and not packet.message.drop and key in packet.message.keys
+
+    def is_delayed(packet):
+        if not isinstance(packet.message, Proposals):
+            return is_confirmation(packet) and packet.target == origin
+        if key in packet.message.accept_keys:
+            return (packet.source, packet.target) != (home, origin)
+        return key in packet.message.prepare_keys and packet.source == third
+
+    # Only the home votes for the take-over, and its reply is lost. A client of the home takes the value.
+    delays.is_delayed = is_delayed
+    write = Operation(APPEND, key, b"job", deadline=cluster.now + 5.6)
+    cluster.submit(origin, write)
+    delays.run(0.002)
+    delays.release(origin, home, TakeOver)
+    cluster.commit(home)
+    cluster.packets.clear()
+    assert delays.call(home, TAKE, key) == b"job"
+
+    # The home begins to collect the tombstone. The origin's disk hangs, until the origin stops voting.
+    delays.run(6, until=lambda: any(map(is_confirmation, delays.held)))
+    delays.hung = origin
+    delays.call(home, PUT, b"large", bytes(20_000))
+    delays.run(0.01)
+    assert cluster.engine(origin).durability.is_stalled
+
+    # The third node's floor refuses the take-over, so the origin prepares, without a promise of its own. The third node
+    # preempts it, and gets the write forwarded.
+    delays.held = [packet for packet in delays.held if type(packet.message) is not Proposals]
+    delays.release(origin, third, TakeOver)
+    delays.run(0.01)
+    append(cluster, third, b"", key)
+    delays.release(origin, third, Proposals)
+    delays.run(2, until=lambda: write.done)
+    assert cluster.result(write).status == OutcomeUnknown.status
+
+    # The origin's record is no longer busy, so it confirms and drops the tombstone. Then the third node's Prepare ends.
+    delays.hung = None
+    delays.run(0.001)
+    delays.release(home, origin, GcRequest)
+    delays.run(1.1)
+    assert cluster.record(origin, key).is_void
+    delays.is_delayed = lambda packet: False
+    delays.release(third, origin, Proposals)
+    delays.run(1)
+    assert cluster.get(ABC, key) == b""
 
 
 test_mutant = rules.mutant_test()
