@@ -7,7 +7,6 @@ from more than about two seconds ago.
 from collections import deque
 from typing import Final, NamedTuple, Protocol, cast
 
-from paxoskv.core import features
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -20,8 +19,6 @@ from paxoskv.wire.vitals import Vitals
 # Samples are taken twice a second, so a replica may be up to two seconds behind.
 _LAG_SAMPLES: Final = 4
 _PAUSE_S: Final = 2.0
-# Heartbeats that arrive this soon after a pause may have waited in a buffer, and their sender may be gone.
-_BUFFERED_S: Final = 0.25
 _OVERDUE_S: Final = 2.0
 # Operations per second in the whole cluster. Catching up ignores the first rate, and yields fully to the second.
 _IDLE_RATE: Final = 50
@@ -92,12 +89,12 @@ class PaxosLag:
     """Reports on this replica's own catching up, and on the peers for which it has overdue repairs.
 
     The engine notices a restart and a lost quorum by itself. This class tells it of the other ways to miss writes: a
-    failing disk, and repairs that a peer has *abandoned*. A peer abandons the repairs that it drops from its queue, and
-    those of a node that goes away while it owes them, because the replica may not have heard that node.
+    pause, a failing disk, and repairs that a peer has *abandoned*. A peer abandons the repairs that it drops from its
+    queue, those that are overdue when the map changes, and those of a node that goes away while it owes them, because
+    the replica may not have heard that node.
 
-    A pause is no reason by itself, since the peers queue what the replica misses, and report what they abandon. But
-    that knowledge ends with their processes. So after a pause the replica counts as lagging until it has heard from
-    each peer again, and catches up if one of them has gone or restarted instead, or was down before.
+    Every pause counts, although hinted handoff usually delivers what the replica has missed. A frozen replica hears no
+    reports, so it cannot rule out that a peer has lost its queue meanwhile.
     """
 
     def __init__(self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers) -> None:
@@ -113,9 +110,10 @@ class PaxosLag:
         """By peer: how many more heartbeats must tell it that repairs were abandoned."""
         self._heard: dict[int, _Heard] = {}
         """The peers that were reachable at the last update."""
-        self._unconfirmed: set[int] = set()
-        """The peers that were reachable before a pause, until they send a heartbeat after `_confirms_at`."""
-        self._confirms_at = 0.0
+        self._overdue: tuple[int, ...] = ()
+        """The peers that had overdue repairs at the last update."""
+        self._epoch = context.cluster_map.epoch
+        """The epoch of the cluster map at the last update."""
         self._lost_old_peers: set[int] = set()
         self._unheard: dict[int, int] = {}
         """By peer that only other nodes reach: for how many samples that has been so."""
@@ -159,25 +157,19 @@ class PaxosLag:
         was_paused = self._updated_at is not None and now - self._updated_at > _PAUSE_S
         has_disk_recovered = self._was_disk_failing and not is_disk_failing
         self._updated_at, self._was_disk_failing = now, is_disk_failing
-        if was_paused:
-            self._unconfirmed, self._confirms_at = set(self._heard), context.now() + _BUFFERED_S
-        may_be_untold = was_paused and not (
-            # A member that was down may have run and failed meanwhile.
-            {context.id, *self._heard}.issuperset(context.cluster_map.ids)
-            # Releases up to 0.4.0, which lack this feature, may stop reporting abandoned repairs during a pause.
-            and self._peers.has_feature(features.REPLICA_CHECKSUMS)
-        )
-        if self._follow_peers() or may_be_untold or has_disk_recovered:
+        if self._follow_peers() or was_paused or has_disk_recovered:
             self._engine.suspect_missed_writes()
             self._driver.wake()
         for peer, count in self._engine.handoff.dropped.items():
             if count != self._dropped.get(peer):
                 self._dropped[peer], self._abandoned[peer] = count, _LAG_SAMPLES
+        if self._epoch != context.cluster_map.epoch:
+            # A new map makes the engine forget its writes in transit, and the peer ignore those that still arrive (M3).
+            self._abandoned |= dict.fromkeys(self._overdue, _LAG_SAMPLES)
         estimates = self._find_overdue()
+        self._overdue, self._epoch = tuple(estimates), context.cluster_map.epoch
         if self._engine.is_lagging:
             estimates[context.id] = self._estimate_own_lag()
-        elif self._unconfirmed:
-            estimates[context.id] = 0
         context.vitals.abandoned = tuple(sorted(self._abandoned))
         context.vitals.lagging_followers = tuple(sorted({*estimates, *self._abandoned}))
         context.vitals.lag_keys = tuple([(node, keys) for node, keys in estimates.items() if keys])
@@ -205,13 +197,10 @@ class PaxosLag:
         for node, (incarnation, vitals) in before.items():
             if node in self._heard and self._heard[node].incarnation == incarnation:
                 continue
-            is_abandoned |= own in vitals.lagging_followers or node in self._unconfirmed
+            is_abandoned |= own in vitals.lagging_followers
             self._abandoned |= {other: _LAG_SAMPLES for other in vitals.lagging_followers if other not in (own, node)}
             if vitals.abandoned is None:
                 self._lost_old_peers.add(node)
-        self._unconfirmed = {
-            node for node in self._unconfirmed if node in self._heard and peers.heard_at(node) < self._confirms_at
-        }
         # An older release does not say what it owes, so its return may be the end of a broken link.
         returned = self._lost_old_peers.intersection(self._heard)
         self._lost_old_peers -= returned

@@ -286,7 +286,7 @@ class Peers:
 
     def _is_running(self, node: int) -> bool:
         """Whether the peer's last accepted process still seems to run. A wrong answer only delays a verdict."""
-        is_recent = self._context.now() < self.heard_at(node) + _RUNNING_S
+        is_recent = self._context.now() < self._heard_at.get(node, -math.inf) + _RUNNING_S
         return is_recent and self.listener.is_connected(node)
 
     def _check_identity(self, hello: peer.PeerHello) -> None:
@@ -313,7 +313,7 @@ class Peers:
             "still sends heartbeats. See docs/guides/troubleshoot.md in the paxoskv source"
         )
         since = self._waiting_since.get(node, {}).get(hello.process_nonce, now)
-        heard_at = self.heard_at(node)
+        heard_at = self._heard_at.get(node, -math.inf)
         is_heard = now < heard_at + _RUNNING_S or (node in self.links and self.links[node].up)
         if heard_at > since + _OVERLAP_S and is_heard:
             raise ProtocolError(reason)
@@ -419,14 +419,6 @@ class Peers:
     def incarnation_of(self, node: int) -> int:
         """Return a peer's latest known incarnation, or 0."""
         return self.registry.incarnations.get(node, 0)
-
-    def heard_at(self, node: int) -> float:
-        """Return when a peer's last handshake or heartbeat arrived."""
-        return self._heard_at.get(node, -math.inf)
-
-    def has_feature(self, feature: str) -> bool:
-        """Whether the cluster has enabled a feature."""
-        return feature in self._cluster.features
 
     def can_skip(self, node: int) -> bool:
         """Paxos can skip a peer while a majority keeps up. A Raft log cannot have gaps."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from harness.mutants import Mutant, planted
 
-from paxoskv.paxos.maintain.catch_up import CatchUp
+from paxoskv.client.admin import members
 from paxoskv.paxos.records import Record
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
@@ -16,6 +16,7 @@ from paxoskv.server.monitoring.histogram import Histogram
 from paxoskv.server.monitoring.metrics import Scrape
 from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.monitoring.survey import view_of
+from paxoskv.wire.members import SetRouting
 from sim.system.faults import leader_of, probe, seen_by
 from sim.system.scripted import run
 
@@ -277,30 +278,29 @@ def test_a_replica_lags_after_a_partition_that_no_other_node_remembers():
     lose_all_witnesses()
 
 
-@pytest.mark.parametrize("seconds", [3, 10, 60])
-@pytest.mark.parametrize("paused", [(3,), (1, 2, 3)])
-def test_a_pause_whose_missed_writes_are_handed_off_starts_no_comparison(paused, seconds, monkeypatch):
+def change_map_during_pause():
     async def script(stage, kv):
-        await kv.put_many((key, "old") for key in KEYS)
+        await kv.put_many((key, "old") for key in KEYS[:20])
         await asyncio.sleep(2)
-        monkeypatch.setattr(CatchUp, "_begin_pass", lambda self: passes.append(self))
-        with contextlib.ExitStack() as stack:
-            for node in paused:
-                stack.enter_context(stage.paused(node))
-            await asyncio.sleep(seconds - 0.5)
-            if 1 not in paused:
-                await write(stage, 1)
-            await asyncio.sleep(3)
+        with stage.paused(3):
+            async with stage.through(2) as writer, stage.through(1) as operator:
+                await operator.get(b"other")  # Node 3 will read node 1's connection first, and find the new map there.
+                await asyncio.sleep(1)
+                await writer.put_many((key, "new") for key in KEYS[:20])
+                await members.begin_change(operator, SetRouting("spread"))
+            await asyncio.sleep(10)
             count_missing = note_writes(stage, 3)
-        await watch_return(stage, 3, count_missing, within_s=3)
-        await asyncio.sleep(DETECTION_S)
+        assert count_missing()
+        await watch_return(stage, 3, count_missing)
 
-    passes = []
     run(script)
-    assert not passes
 
 
-def lose_witnesses_during_pause():
+def test_a_replica_compares_its_keys_if_the_map_has_changed_during_its_pause():
+    change_map_during_pause()
+
+
+def test_a_replica_compares_its_keys_if_a_peer_has_restarted_during_its_pause():
     async def script(stage, kv):
         await kv.put_many((key, "old") for key in KEYS)
         await asyncio.sleep(2)
@@ -318,11 +318,7 @@ def lose_witnesses_during_pause():
     run(script)
 
 
-def test_a_replica_compares_its_keys_if_a_peer_has_restarted_during_its_pause():
-    lose_witnesses_during_pause()
-
-
-def lose_witness_that_was_down():
+def test_a_replica_compares_its_keys_if_a_peer_was_down_before_its_pause():
     async def script(stage, kv):
         await kv.put_many((key, "old") for key in KEYS)
         stage.server(1).kill()
@@ -339,10 +335,6 @@ def lose_witness_that_was_down():
         await watch_return(stage, 3, count_missing)
 
     run(script)
-
-
-def test_a_replica_compares_its_keys_if_a_peer_was_down_before_its_pause():
-    lose_witness_that_was_down()
 
 
 def overflow_as_pause_begins():
@@ -410,6 +402,28 @@ def test_a_replica_lags_while_large_writes_are_in_transit():
     run(script)
 
 
+def change_map_with_writes_in_transit():
+    async def script(stage, kv):
+        stage.limit_bandwidth(4_000_000, 3)
+        async with stage.through(1) as near:
+            for key in KEYS[:20]:
+                await near.put(key, b"x" * 200_000)
+            await asyncio.sleep(3.2)
+            await members.begin_change(near, SetRouting("spread"))
+        count_missing = note_writes(stage, 3)
+        assert count_missing()
+        # Node 2 happens to owe node 3 the map's own write, so the cluster's view alone would hide node 1's silence.
+        await ask(stage)
+        assert 3 in stage.server(1).node.context.vitals.lagging_followers, "node 1 calls it ok without the writes"
+        assert await watch_return(stage, 3, count_missing, within_s=60)
+
+    run(script)
+
+
+def test_a_new_map_does_not_end_the_lag_of_a_replica_whose_writes_are_in_transit():
+    change_map_with_writes_in_transit()
+
+
 def test_the_death_of_one_node_makes_no_other_lag():
     async def script(stage, kv):
         async with steady_writes(stage, 2, clients=1):
@@ -463,15 +477,10 @@ MUTANTS = {
     Mutant("a dead node's debts are forgotten", RULE, LAG + "PaxosLag._follow_peers", "not in (own, node)", "< 0"): (
         lambda: lose_coordinator(5)
     ),
-    Mutant("a pause is forgotten", RULE, LAG + "PaxosLag._follow_peers", " or node in self._unconfirmed", ""): (
-        lose_witnesses_during_pause
+    Mutant("a pause is forgotten", RULE, LAG + "PaxosLag.update", " or was_paused", ""): change_map_during_pause,
+    Mutant("a new map ends the lag", RULE, LAG + "PaxosLag.update", "fromkeys(self._overdue,", "fromkeys((),"): (
+        change_map_with_writes_in_transit
     ),
-    Mutant("ok before the peers are heard", RULE, LAG + "PaxosLag.update", "elif self._unconfirmed", "elif False"): (
-        lose_witnesses_during_pause
-    ),
-    Mutant(
-        "an absent peer stays absent", RULE, LAG + "PaxosLag.update", "issuperset(context.cluster_map.ids)", "copy()"
-    ): (lose_witness_that_was_down),
     Mutant("a paused node counts as told", RULE, LAG + "PaxosLag.sample", " and not link.is_overdue", ""): (
         overflow_as_pause_begins
     ),
