@@ -25,7 +25,10 @@ MIXES: Final[dict[str, dict[int, int]]] = {
     "append": {operations.APPEND: 1},
     "contended": {operations.CAS: 3, operations.INCR: 3, operations.SWAP: 1, operations.PUT: 1},
     "churn": {operations.PUT: 3, operations.DELETE: 4, operations.INCR: 3},
+    "append-delete": {operations.APPEND: 5, operations.DELETE: 2, operations.PUT: 1},
 }
+DRAWN_MIXES: Final = ("mixed", "register", "counter", "append", "contended", "churn")
+"""The mixes that any run may draw. Every recorded seed depends on this list."""
 
 Request = tuple[int, bytes, Argument, Argument]
 """(kind, key, argument, condition), as in `core.operations.Operation`."""

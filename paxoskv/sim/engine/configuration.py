@@ -18,10 +18,11 @@ from paxoskv.sim.engine.fault_schedule import (
 )
 from paxoskv.sim.engine.faults import MOVE, Fault
 from paxoskv.sim.engine.parameters import Configuration, Wire
-from paxoskv.sim.workload import MIXES
+from paxoskv.sim.workload import DRAWN_MIXES
 
 __all__ = [
     "Configuration",
+    "add_arriving_slots",
     "add_moves",
     "add_rare_paths",
     "add_retries",
@@ -71,7 +72,7 @@ def draw(
         operations=operations,
         clients=rng.choice((2, 3, 4, 6, 8, 12, 24)),
         keys=rng.choice((1, 1, 2, 2, 3, 5, 12)),
-        workload=rng.choice(list(MIXES)),
+        workload=rng.choice(DRAWN_MIXES),
         reads=rng.choice((0.1, 0.2, 0.4, 0.7)),
         hot=rng.choice((0.0, 0.3, 0.8)),
         sticky=rng.choice((0.0, 0.5, 0.9, 1.0)),
@@ -324,6 +325,52 @@ def add_take_overs(configuration: Configuration) -> Configuration:
         parked_messages=max(configuration.parked_messages, 8),
     )
     return replace(configuration, faults=draw_take_over_failures(rng, configuration))
+
+
+def add_arriving_slots(configuration: Configuration, nodes: int | None = None) -> Configuration:
+    """Combine moves, collection and short Accepts, and aim checkpoints and crashes at the rows that they write.
+
+    A replay is hardest on a node whose slots have just arrived or left. Its floor refuses some keys of a batch, pages
+    bring older versions of them, and purges delete the bases of its short votes. The run must already have moves.
+    """
+    rng = configuration.new_rng("arriving slots")
+    # Moves and collection take many rounds, so slow or lossy links would leave time for few of either.
+    wire = replace(configuration.wire, delay_s_min=0.001, delay_s_max=0.003, loss=rng.choice((0.0, 0.0, 0.02)))
+    configuration = replace(configuration, wire=wire, commit_s_min=0.001, commit_s_max=0.003)
+    round_s, clients, operations = configuration.round_s, rng.choice((3, 5, 8)), configuration.operations
+    moves = [
+        Fault(MOVE, operation, 0.0, 0.0, node := rng.randint(1, 7), node, amount=0.0)
+        for operation in range(operations // 10, operations, max(1, operations // rng.choice((4, 8))))
+    ]
+    others = [fault for fault in configuration.faults if fault.kind != MOVE]
+    return replace(
+        configuration,
+        nodes=nodes or rng.choice((4, 4, 5)),
+        returning_slots=0.7,
+        checkpoint_races=rng.choice((0.2, 0.5)),
+        take_over=1.0,
+        short_accepts=True,
+        workload="append-delete",
+        expiring=0.0,
+        clients=clients,
+        keys=rng.choice((4, 8, 12)),
+        reads=rng.choice((0.1, 0.3)),
+        # A hot key runs ahead in ballots, so its tombstones raise the floor above the ballots of the others.
+        hot=rng.choice((0.0, 0.3)),
+        # A burst puts several keys into one batch, of which a replica may grant only some.
+        bursts=rng.choice((0.5, 0.9)),
+        think_s=round_s * clients * rng.choice((0.3, 1.0)),
+        timeout_s_min=round_s * 40,
+        timeout_s_max=round_s * 80,
+        sweeps=True,
+        # Tombstone collection must not outrun a round trip, or no remote write could finish.
+        sweep_pace=round_s,
+        owner_s=3 * round_s,
+        tombstones=1,
+        # Between the races, checkpoints are rare, so that the journal spans a slot's departure and return.
+        journal_bytes=rng.choice((20_000, 1 << 25)),
+        faults=(*moves, *others[: rng.choice((0, 2, 5))]),
+    )
 
 
 def _with_parking_slots(configuration: Configuration) -> Configuration:

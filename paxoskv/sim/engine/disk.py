@@ -9,6 +9,7 @@ from typing import Any
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.records.bloom import FilterUpdate
+from paxoskv.sim.engine.damaged_rows import DamagedRows
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.key_filter import SimulatedFilter
 
@@ -49,10 +50,7 @@ class Disk:
         self.keeps_earlier = False
         self.earlier: dict[bytes, list[bytes | None]] = {}
         """With `keeps_earlier`: the last few contents of each row before its present one. None is no row."""
-        self.ever_damaged: set[bytes] = set()
-        """The keys that are or were in `damaged`."""
-        self.damaged: set[bytes] = set()
-        """The keys whose rows have been damaged, and not written since."""
+        self.damaged = DamagedRows()
         self.key_filter = SimulatedFilter(filter_faults)
         self.journal_bytes = 0
         self.stalled = 0
@@ -80,6 +78,7 @@ class Disk:
         self._deferred: list[Callable[[], None]] = []
         """Completions deferred until the stall ends."""
         self._generation = 0
+        self._hold_s = 0.0
 
     # The journal.
 
@@ -91,7 +90,11 @@ class Disk:
     def _begin_commit(self) -> None:
         if self._queue and not self._committing and not self.full:
             self._committing, self._queue = self._queue, []
-            self._after_stall(self.commit_stalls, self._end_commit)
+            hold_s, self._hold_s = self._hold_s, 0.0
+            if hold_s:
+                self._timeline.after(hold_s, self._end, self._generation, self._end_commit)
+            else:
+                self._after_stall(self.commit_stalls, self._end_commit)
 
     def _end_commit(self) -> None:
         if self.full:
@@ -196,7 +199,7 @@ class Disk:
 
         def flushed() -> None:
             for key, record in records:
-                self.damaged.discard(key)
+                self.damaged.record_write(key)
                 if record is None:
                     self.records.pop(key, None)
                     self.earlier.pop(key, None)
@@ -260,13 +263,16 @@ class Disk:
 
     def damage(self, key: bytes, row: bytes | None) -> None:
         """Replace a row with earlier contents, or hide it."""
-        self.damaged.add(key)
-        self.ever_damaged.add(key)
+        self.damaged.record_damage(key)
         del self.earlier[key]
         if row is None:
             del self.records[key]
         else:
             self.records[key] = row
+
+    def hold_next_commit(self, seconds: float) -> None:
+        """Let the next commit take this long, while other requests proceed."""
+        self._hold_s = seconds
 
     def stall(self) -> None:
         """Suspend all completions until a matching `resume`. Calls nest."""

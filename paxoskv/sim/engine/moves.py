@@ -11,6 +11,7 @@ from paxoskv.sim.engine.replica import Replica
 from paxoskv.sim.engine.timeline import Timeline
 
 _NODES_MAX: Final = 7
+_SHARD_REPLICAS: Final = 3
 _POLL_S: Final = 0.02
 _ABORT_SHARE: Final = 0.2
 _ATTEMPTS_MAX: Final = 20
@@ -29,6 +30,7 @@ class Moves:
         self._timeline = timeline
         self._members = members
         self._changes_replicas = configuration.mode == "paxos"
+        self._returning_share = configuration.returning_slots
         self._rng = random.Random(f"{configuration.seed} operators")
         self._loss_rng = random.Random(f"{configuration.seed} lost joiners")
         self._maps: dict[int, ClusterMap] = {}
@@ -51,6 +53,9 @@ class Moves:
 
     def _draw_change(self, current: ClusterMap) -> ClusterMap:
         rng = self._rng
+        if self._returning_share and len(current.ids) > _SHARD_REPLICAS and rng.random() < self._returning_share:
+            is_sharded = 0 < current.replicas < len(current.ids)
+            return current.begin_move(current.members, 0 if is_sharded else _SHARD_REPLICAS)
         staying = max(len(current.ids) - rng.choice((0, 0, 1, 1, 1, 2, 3)), 0)
         added = min(rng.choice((0, 0, 1, 1, 2, 3)) if staying else 3, _NODES_MAX - staying)
         ids = rng.sample(current.ids, staying) + [current.last_id + 1 + index for index in range(added)]

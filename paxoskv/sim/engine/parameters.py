@@ -142,6 +142,10 @@ class Configuration:
     """Paxos: how long a forwarded write waits for its owner. A lookup of the owner delays collection about as long."""
     damage: float = 0.0
     """Probability, at each operation, that one particular node's disk loses a page write or hides rows."""
+    checkpoint_races: float = 0.0
+    """Paxos: probability that a checkpoint overtakes a journal row that copies, drops or purges records."""
+    returning_slots: float = 0.0
+    """Paxos: fraction of the moves that keep the members, and alternate between full replication and shards."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""

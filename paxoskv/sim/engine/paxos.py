@@ -120,7 +120,7 @@ class _Watch:
         self._has_short_accepts = configuration.short_accepts
         if node not in self._recoveries:
             self._disks[node] = disk
-            self._recoveries[node] = RecoveryCheck(disk, first_map)
+            self._recoveries[node] = RecoveryCheck(disk)
         return _build(node, disk, first_map, rng, configuration)
 
     def started(self, node: int, engine: Engine[Any]) -> None:
@@ -132,6 +132,8 @@ class _Watch:
         self._syncs.record_start(node)
         for _, journal in self._queued.pop(node, []):
             self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.
+        if self._has_short_accepts:
+            self._recoveries[node].compare(engine)  # For the votes that this replay has skipped.
 
     def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
@@ -143,12 +145,13 @@ class _Watch:
         self._refinement.check_iteration(node, effects, engine.acceptor.store.sequence, later)
         self.rewind_damaged(node, engine)
         self._joins.check(engine, effects.journal)
-        self._recoveries[node].check(engine)
+        self._recoveries[node].check(engine, [effects.journal, *[journal for _, journal in self._queued[node]]])
         if engine.context.epoch:
             self._syncs.check(engine, effects.journal)
-            self._promises.check(engine)
+            self._promises.check(engine, self._disks[node].damaged)
         for messages in effects.sends.values():
             self._see(messages)
+            self._syncs.record_sent(node, messages)
 
     def journaled(self, node: int, sequence: int, journal: Sequence[Any]) -> None:
         self._queued[node].append((sequence, self._whole.of_entries(journal) if self._has_short_accepts else journal))
@@ -189,8 +192,9 @@ class _Watch:
         """Make the reference forget what a damaged row has lost, once the node has no copy in memory."""
         disk = self._disks[node]
         if disk.damaged and isinstance(engine, PaxosEngine):
-            for key in sorted(disk.damaged - engine.records.resident.keys()):
-                self._refinement.rewind(node, key, partial(_recovered, engine, disk))
+            for key in disk.damaged.unwritten():
+                if key not in engine.records.resident:
+                    self._refinement.rewind(node, key, partial(_recovered, engine, disk))
 
     def progress(self, engine: Engine[Any], stored: bytes | None, key: bytes) -> int:
         """Return the version of a replica's vote, or of the last tombstone of the key that its floor covers."""

@@ -1,100 +1,69 @@
 """Invariants of Paxos mode whose violation would reach a client only after several further faults."""
 
-import random
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final
 
-import msgpack
-
-from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import is_majority, majority
-from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.ballot import ballot_of, show_ballot, show_version
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.messages import GcRequest, Message, Proposals, Purged, SyncPage
-from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.recovery import FLOOR_KEY
+from paxoskv.paxos.messages import Message, Proposals, SyncPage
+from paxoskv.paxos.records import Record
 from paxoskv.paxos.register import is_tombstone
+from paxoskv.sim.engine.checkpoint_races import copies_or_deletes
 from paxoskv.sim.engine.disk import Disk
-from paxoskv.wire import paxos
+from paxoskv.sim.replay_check import ReplayCheck
 
 _SAMPLED_CHANGES: Final = 64
 
 
 class RecoveryCheck:
-    """Checks that a crash would lose nothing that one node may have revealed (D1).
+    """Chooses the moments at which `ReplayCheck` compares one node with its disk.
 
-    It recovers a second engine from the node's disk and compares the two. That is slow, so it samples the changes of
-    the database and cache, except while the journal has an entry that deletes records.
+    A comparison is slow, so it samples the changes of the database and cache. It follows each of them while records are
+    being deleted or copied, or the journal has such an entry. Only then can a replay find a record that is not simply a
+    later state of the one that the entry changed.
     """
 
-    def __init__(self, disk: Disk, first_map: ClusterMap) -> None:
+    def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self._first_map = first_map
         self._seen = (0, 0)
         self._changes = 0
-        self._deleted_at = -1
-        """The journal position after the last deletion, until a check has seen it trimmed."""
+        self._watched_until = -1
+        """The journal position after the last deletion or copy, until a check has seen it trimmed."""
 
     def record_commit(self, journal: Iterable[Message]) -> None:
         """Note a row that has become durable."""
-        if any(isinstance(entry, GcRequest | Purged) for entry in journal):
-            self._deleted_at = self._disk.boundary()
+        if any(map(copies_or_deletes, journal)):
+            self._watched_until = self._disk.boundary()
 
-    def check(self, engine: PaxosEngine) -> None:
+    def check(self, engine: PaxosEngine, uncommitted: Iterable[Iterable[Message]]) -> None:
         """Compare if it is due. The engine must know of every commit, as it does after an iteration."""
-        state = (self._disk.database_writes, engine.records.evictions if self._disk.has_uncommitted_rows else 0)
+        disk = self._disk
+        state = (disk.database_writes, engine.records.evictions if disk.has_uncommitted_rows else 0)
         if state == self._seen:
             return
         self._seen = state
         self._changes += 1
-        if self._deleted_at >= 0 or not self._changes % _SAMPLED_CHANGES:
-            self._compare(engine, self._recover(engine.node))
-            if self._deleted_at <= self._disk.trimmed:
-                self._deleted_at = -1
+        is_watched = self._watched_until >= 0 or any(copies_or_deletes(entry) for row in uncommitted for entry in row)
+        if is_watched or not self._changes % _SAMPLED_CHANGES:
+            self.compare(engine)
+            if self._watched_until <= disk.trimmed:
+                self._watched_until = -1
 
-    def _recover(self, node: int) -> PaxosEngine:
+    def compare(self, engine: PaxosEngine) -> None:
+        """Compare now."""
         disk = self._disk
-        engine = PaxosEngine(
-            node, disk.incarnation, self._first_map, random.Random(0), cache_bytes=1 << 16, stored=len(disk.records)
-        )
-        for row in [(), *[msgpack.unpackb(row, use_list=False) for row in disk.replay()]]:
-            journal = [paxos.CODEC.decode(encoded) for encoded in row]
-            while missing := engine.recover(journal):
-                engine.loaded({key: disk.records.get(key) for key in missing}, 0.0)
-        return engine
-
-    def _record(self, engine: PaxosEngine, key: bytes) -> Record:
-        return engine.records.resident.get(key) or Records(0).decode(key, self._disk.records.get(key))
-
-    def _compare(self, live: PaxosEngine, recovered: PaxosEngine) -> None:
-        acceptor, crash = live.acceptor, f"a crash of node {live.node} would"
-        floor = acceptor.store.floor_at(acceptor.store.durable)
-        assert recovered.acceptor.floor >= floor, f"(C1) {crash} lower its floor"
-        assert recovered.acceptor.promise_floor >= live.proposer.take_overs.limit, f"(P5) {crash} lose its reservation"
-        stale_slots = recovered.maps.stale_slots
-        for key in sorted({*self._disk.records, *live.records.resident, *recovered.records.resident} - {FLOOR_KEY}):
-            if stale_slots >> key_slot(key) & 1:
-                continue  # A checkpoint may be ahead of the purge.
-            if key in self._disk.damaged:
-                continue
-            before, after = self._record(live, key), self._record(recovered, key)
-            vote = acceptor.store.read([key], use=False)[0][0] if key in live.records.resident else before.accepted
-            assert after.accepted >= vote, f"(D1) {crash} lose its vote {show_version(vote)} on {key!r}"
-            # The journal can still hold a vote that damage has taken from a row, even after that row was rewritten.
-            if key not in self._disk.ever_damaged:
-                assert after.accepted <= max(vote, before.accepted), f"{crash} bring back a deleted vote on {key!r}"
-            if key in live.records.resident and before.sequence <= acceptor.store.durable:
-                assert after.promised >= before.promised, f"(A1) {crash} lose its promise on {key!r}"
+        ReplayCheck(engine, disk.records, disk.replay(), engine.acceptor.store.durable, disk.damaged).run()
 
 
 class SyncInvariant:
     """Checks (M5): a replica finishes a page only when each vote that it held at the start is chosen or superseded.
 
     A joining replica may keep a vote that its sources' pages lack, if the ballot was prepared during the move. Any
-    higher ballot then needs a majority of the new replicas too, so that vote cannot hide one.
+    higher ballot then needs a majority of the new replicas too, so that vote cannot hide one. The same goes for a
+    replica that stays, if it reuses a page that it had built for another node before the key had a record.
     """
 
     def __init__(self) -> None:
@@ -106,6 +75,8 @@ class SyncInvariant:
         """By node: the epoch and start of the last page that it began."""
         self._held: dict[int, dict[bytes, int]] = defaultdict(dict)
         """By node and key: its vote when it began the key's page."""
+        self._served: dict[tuple[int, int], list[SyncPage]] = defaultdict(list)
+        """By node and epoch: the pages that it has sent."""
 
     def record_start(self, node: int) -> None:
         """Forget the pages of the node's previous incarnation."""
@@ -121,6 +92,12 @@ class SyncInvariant:
                     self._prepared_in[prepare] = min(self._prepared_in.get(prepare, entry.epoch), entry.epoch)
             elif isinstance(entry, SyncPage):
                 self._record_votes(node, entry.keys, entry.versions)
+
+    def record_sent(self, node: int, messages: Iterable[Message]) -> None:
+        """Note the pages among a node's messages."""
+        for message in messages:
+            if isinstance(message, SyncPage):
+                self._served[node, message.epoch].append(message)
 
     def _record_votes(self, node: int, keys: Iterable[bytes], versions: Iterable[int]) -> None:
         for key, version in zip(keys, versions, strict=True):
@@ -148,7 +125,11 @@ class SyncInvariant:
     def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:
         group = engine.context.placement.replicas(key)
         is_new_ballot = self._prepared_in.get((key, ballot_of(vote))) == engine.context.epoch
-        is_exempt = is_new_ballot and engine.node not in group.old
+        was_served_without = any(
+            page.start <= key and (page.following is None or key < page.following) and key not in page.keys
+            for page in self._served[engine.node, engine.context.epoch]
+        )
+        is_exempt = is_new_ballot and (engine.node not in group.old or was_served_without)
         if group.is_joint and engine.node in group.new and not is_exempt:
             assert any(
                 is_majority(group.old, {node for node, version in by_node.items() if version >= vote})
@@ -176,8 +157,8 @@ class SyncedPromises:
                 for key, version in zip(entry.accept_keys, entry.accept_versions, strict=True):
                     self._ballots[key, entry.epoch] = max(self._ballots[key, entry.epoch], ballot_of(version))
 
-    def check(self, engine: PaxosEngine) -> None:
-        """Check the node's promises if it has just finished a sync."""
+    def check(self, engine: PaxosEngine, damaged: Container[bytes]) -> None:
+        """Check the node's promises if it has just finished a sync, except on its `damaged` keys."""
         node, epoch, acceptor = engine.node, engine.context.epoch, engine.acceptor
         if engine.cluster_map.move is None or (node, epoch) in self._checked or not engine.move_progress().synced:
             return
@@ -186,7 +167,7 @@ class SyncedPromises:
         for (key, voted_in), ballot in self._ballots.items():
             group = engine.context.placement.replicas(key)
             # The old replicas alone promise the ballot of a map that aborts a move (M13).
-            if voted_in < epoch and group.is_joint and node in group.new and key != MAP_KEY:
+            if voted_in < epoch and group.is_joint and node in group.new and key != MAP_KEY and key not in damaged:
                 assert max(floor, self._record_of(engine, key).promised) >= ballot, (
                     f"(M5) node {node} has synced {key!r} without the promise of ballot {show_ballot(ballot)}"
                 )

@@ -87,6 +87,8 @@ class Replica:
         """Called when this node becomes the leader."""
         self.on_take_over: Callable[[int, list[int]], None] | None = None
         """Called with this node and the recipients, just before it sends a take-over."""
+        self.on_row: Callable[[Replica, Sequence[object]], None] = lambda replica, journal: None
+        """Called just before a journal row goes to the disk."""
         self._configuration = configuration
         self._mode = mode
         self._leads = mode.leads
@@ -485,6 +487,7 @@ class Replica:
         row = framing.encode([encode(message) for message in effects.journal])
         if self._trace is not None:
             self._trace.journaled(self.number, effects.sequence, len(row))
+        self.on_row(self, effects.journal)
         self.disk.append(effects.sequence, row)
 
     def _loaded(self, records: Any) -> None:

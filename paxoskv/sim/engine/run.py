@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from paxoskv.sim.engine import history, transaction_history
 from paxoskv.sim.engine.configuration import (
+    add_arriving_slots,
     add_moves,
     add_rare_paths,
     add_retries,
@@ -39,6 +40,7 @@ _HEALTHY_SHARE: Final = 0.08
 _OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
 _TAKE_OVERS_SHARE: Final = 0.25
+_ARRIVING_SHARE: Final = 0.4
 _DAMAGE_SHARE: Final = 0.5
 _DAMAGE: Final = 0.5
 _OPTIONAL: Final = (
@@ -50,6 +52,7 @@ _OPTIONAL: Final = (
     "commit_stall_s",
     "trim_stall_s",
     "damage",
+    "checkpoint_races",
 )
 """The parameters that shrinking tries to set to 0."""
 _WIRE_PARAMETERS: Final = parameters_of(Wire, probabilities=("duplicate", "loss", "straggle"))
@@ -59,12 +62,14 @@ _PARAMETERS: Final = {
         fixed=("seed", "mode", "moves", "replicas", "distant_s"),
         positive=("clients", "in_flight", "keys", "nodes", "operations"),
         probabilities=(
+            "checkpoint_races",
             "damage",
             "expiring",
             "hot",
             "pipelines",
             "reads",
             "retryable",
+            "returning_slots",
             "scan_ends",
             "sticky",
             "transactions",
@@ -183,6 +188,8 @@ class Simulations:
             drawn = make_healthy(drawn, self.nodes)
         if transactions:
             drawn = add_transactions(drawn)
+        elif drawn.moves and self.mode == "paxos" and drawn.new_rng("arrivals").random() < _ARRIVING_SHARE:
+            drawn = add_arriving_slots(drawn, self.nodes)
         elif suits_take_overs(drawn) and drawn.new_rng("aim").random() < _TAKE_OVERS_SHARE:
             drawn = add_take_overs(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:

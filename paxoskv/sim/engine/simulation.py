@@ -16,6 +16,7 @@ from paxoskv.core.rare_branches import branch_counts
 from paxoskv.core.results import Result
 from paxoskv.sim.engine.call import RecordedCall
 from paxoskv.sim.engine.carrier import CallCarrier
+from paxoskv.sim.engine.checkpoint_races import CheckpointRaces
 from paxoskv.sim.engine.clients import Clients
 from paxoskv.sim.engine.damage import Damage
 from paxoskv.sim.engine.injector import Injector
@@ -76,6 +77,7 @@ class Simulation:
             trace.begin(timeline, configuration, mode)
         self._network = Network(timeline, configuration.new_rng("network"), configuration.wire, self._deliver, trace)
         self._network.on_part = self._deliver_part
+        self._races = CheckpointRaces(timeline, configuration)
         self._members = members = Members(configuration, self._build)
         workload = Workload(
             configuration.workload,
@@ -104,6 +106,7 @@ class Simulation:
             self._run_workload()
             self._replication.finish()
             self._injector.heal()
+            self._races.is_enabled = False
             if not self.configuration.may_diverge:
                 self._liveness.check(self._moves, self._watchers)
         # Each handler uses a different variable because mypyc allows only one type per variable.
@@ -119,7 +122,8 @@ class Simulation:
         marks = self._coverage(counts_before)
         # It is no coverage counter, since it should stay at zero. Dropped messages may also explain a lack of progress.
         conflicts = marks.pop("conflicting_messages", 0)
-        if conflicts and not self._damage.marks and (failure is None or failure.kind == "liveness"):
+        is_damaged = any(replica.disk.damaged for replica in self._members.everybody.values())
+        if conflicts and not is_damaged and (failure is None or failure.kind == "liveness"):
             failure = Failure("assertion", "a message conflicts with its receiver's state, although no disk is damaged")
         specification = self._mode.specification
         if failure is None and specification is not None and specification.violation:
@@ -147,6 +151,7 @@ class Simulation:
         marks.update({name: count - counts_before[name] for name, count in self._branch_counts().items()})
         marks.update(self._moves.marks)
         marks.update(self._damage.marks)
+        marks.update(self._races.marks)
         marks.update(self._carrier.retries.marks)
         if self._mode.specification is not None:
             marks.update({f"reference: {name}": count for name, count in self._mode.specification.counts.items()})
@@ -189,6 +194,7 @@ class Simulation:
         replica.on_crash = self._crashed
         replica.on_elected = self._elected
         replica.on_map = self._installed
+        replica.on_row = self._races.on_row
         return replica
 
     # The nodes are built before the components that handle their events.

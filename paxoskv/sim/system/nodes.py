@@ -13,6 +13,7 @@ from paxoskv.client.admin.members import ask_to_join
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files, run
 from paxoskv.server.lifecycle.startup import Startup
@@ -20,6 +21,8 @@ from paxoskv.server.monitoring.logs import Log, format_fields
 from paxoskv.server.node import Node
 from paxoskv.server.redis.atomic.messages import Request, Response
 from paxoskv.server.redis.atomic.worker import respond
+from paxoskv.sim.memory_storage import MemoryDisk
+from paxoskv.sim.replay_check import ReplayCheck
 from paxoskv.sim.system.disk import Drive, SimulatedDirectory
 from paxoskv.sim.system.loop import Host, ProcessLoop
 from paxoskv.sim.system.world import World, new_client
@@ -97,12 +100,14 @@ class NodeProcess:
         self.stop_wanted = asyncio.Event()
         self.stop_forced = asyncio.Event()
         self.node: Node | None = None
+        self._database: MemoryDisk | None = None
+        """The database of `node`. A rejoin sets it aside."""
         self._cluster = cluster
         self._server = server
         self._has_met_faults = not cluster.world.is_calm
         self._has_failed = False
         self.loop = cluster.world.start_process(server.host, self._serve)
-        self.loop.on_exit += [server.drive.crash, self._count_branches, self._restart_if_calm]
+        self.loop.on_exit += [self._check_replay, server.drive.crash, self._count_branches, self._restart_if_calm]
 
     async def _serve(self, loop: ProcessLoop) -> None:
         server, scenario = self._server, self._cluster.world.scenario
@@ -141,6 +146,20 @@ class NodeProcess:
         if is_due_to_fault and self._cluster.world.is_calm and not self._server.drive.is_marked:
             self._server.start()
 
+    def _check_replay(self) -> None:
+        """Check that the disk would give back the votes and promises that the node has at its end."""
+        drive = self._server.drive
+        if self.node is None or self._database is not drive.database or drive.is_damaged:
+            return
+        engine, committed = self.node.driver.engine, self.node.driver.runner.committed
+        if isinstance(engine, PaxosEngine):
+            committed = max(committed, engine.acceptor.store.durable)
+            try:
+                ReplayCheck(engine, drive.database.records, drive.database.journal, committed).run()
+            except AssertionError as violation:
+                self._cluster.world.fail("assertion", str(violation))
+            self._cluster.world.marks["replays checked"] += 1
+
     def _count_branches(self) -> None:
         if self.node is not None:
             status = self.node.driver.engine.status()
@@ -164,7 +183,7 @@ class NodeProcess:
 
     async def attach(self, node: Node, storage: Storage) -> None:
         self._count_branches()
-        self.node = node
+        self.node, self._database = node, self._server.drive.database
         self._cluster.record_map(node.context.cluster_map)
 
 

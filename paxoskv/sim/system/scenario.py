@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.sim.engine.limits import draw_capacity
-from paxoskv.sim.workload import MIXES
+from paxoskv.sim.workload import DRAWN_MIXES
 
 # Relative frequencies. `faults.Nemesis` and `commands.Operator` have a method for each.
 FAULTS: Final = {
@@ -174,7 +174,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         faults=_add_subtle_faults(_draw_schedule(rng, duration_s), seed, duration_s),
         ambush=rng.choice((0.0, 0.0, 0.1, 0.3)),
         operations=operations,
-        workload=rng.choice(["mixed", "mixed", *MIXES]),
+        workload=rng.choice(["mixed", "mixed", *DRAWN_MIXES]),
         keys=rng.choice((1, 2, 4, 8)),
         cold_keys=rng.choice((0, 6, 20)),
         clients=rng.choice((1, 2, 3)),

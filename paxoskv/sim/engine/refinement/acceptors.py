@@ -1,8 +1,8 @@
 """A reference acceptor for each key of one node, fed with the requests in the node's journal.
 
-The engine journals every request that changes its state, so these acceptors vote as it should have. A request that it
-ignores is never journaled, and counts as a lost message. The reference has one key and no disk, and never copies a
-vote. So moves and restarts are extensions, each with its own condition here.
+The engine journals every step that it grants and no other (D3), so these acceptors must grant each one too. A step that
+it refuses or ignores counts as a lost message. The reference has one key and no disk, and never copies a vote. So moves
+and restarts are extensions, each with its own condition here.
 """
 
 from collections import Counter, defaultdict, deque
@@ -23,6 +23,7 @@ from paxoskv.paxos.reference import (
     Version,
     Vote,
     highest_floors,
+    includes,
 )
 from paxoskv.sim.engine.refinement.terms import RefinementError, Value, show, to_ballot, to_register, to_version
 from paxoskv.sim.engine.refinement.tree import Offer, Promise, Tree
@@ -44,10 +45,10 @@ class Acceptors:
         """Journal sequence numbers, each with an update of the durable state below."""
         self._sequence = 0
         self._durable: dict[bytes, tuple[Ballot, Vote]] = {}
-        self._recoverable: set[tuple[bytes, Ballot, Version]] = set()
-        """Every durable state of an acceptor. A deleted record may come back from an older checkpoint."""
-        self._journaled: set[tuple[bytes, Ballot, Version]] = set()
-        """Every state since the last restart, durable or not."""
+        self._reached_in: dict[tuple[bytes, Ballot, Version], int] = {}
+        """By state of an acceptor: the last journal row since the restart that has led to it."""
+        self._committed = 0
+        """The last committed row."""
         self._lost_promises: dict[bytes, Ballot] = {}
         """The highest promise that a damaged row has lost."""
         self._durable_floors = NO_FLOORS
@@ -78,6 +79,7 @@ class Acceptors:
 
     def commit(self, sequence: int) -> None:
         """Make the rows up to `sequence` durable."""
+        self._committed = max(self._committed, sequence)
         while self._uncommitted and self._uncommitted[0][0] <= sequence:
             self._uncommitted.popleft()[1]()
 
@@ -93,18 +95,21 @@ class Acceptors:
         for key, packed in zip(request.prepare_keys, request.prepare_ballots, strict=True):
             ballot = to_ballot(packed)
             reply = self._acceptor_of(key).prepare(ballot)
-            if not isinstance(reply, Refusal):
-                self._counts["promises checked"] += 1
-                promise = Promise(reply, *self._floors)
-                self._save(key, promise)
-                if ballot.node == self._node:
-                    self._own_promises[key, ballot] = promise
+            if isinstance(reply, Refusal):
+                raise self._refused(key, f"a Prepare of {show(Version(ballot, 0))}")
+            self._counts["promises checked"] += 1
+            promise = Promise(reply, *self._floors)
+            self._save(key, promise)
+            if ballot.node == self._node:
+                self._own_promises[key, ballot] = promise
         for key, packed, encoded in zip(
             request.accept_keys, request.accept_versions, request.accept_registers, strict=True
         ):
             acceptor, tree, version = self._acceptor_of(key), self._tree_of(key), to_version(packed)
             if acceptor.is_below_floors(version):
-                continue
+                if includes(acceptor.vote.version, version):
+                    continue  # A duplicate breaks no promise.
+                raise self._refused(key, f"an Accept of {show(version)}")
             before = acceptor.vote
             if (offer := tree.unconfirmed(version, encoded)) is not None:
                 self._take_over(tree, packed, offer)
@@ -115,10 +120,14 @@ class Acceptors:
                         continue  # The acceptor keeps its later vote.
                     promises = {self._node: self._own_promise(tree, version.ballot)}
                     tree.propose(self._node, self._epoch, packed, encoded, promises)
-                acceptor.accept(tree.vote_for(packed, encoded))
+                if isinstance(acceptor.accept(tree.vote_for(packed, encoded)), Refusal):
+                    raise self._refused(key, f"an Accept of {show(version)}")
             if acceptor.vote is not before:
                 self._counts["votes checked"] += 1
                 self._save(key)
+
+    def _refused(self, key: bytes, step: str) -> RefinementError:
+        return self._tree_of(key).error(f"(D3) node {self._node} journals {step}, which the reference refuses")
 
     def offer(self, request: TakeOver) -> None:
         """Check a take-over that this node sends, which may be a retransmission."""
@@ -130,6 +139,7 @@ class Acceptors:
                 raise tree.error(f"(P2) the base of {show(version)} is not the durable vote of node {self._node}")
             if version.ballot >= self._reserved:
                 raise tree.error(f"(P5) node {self._node} sends {show(version)} without a durable reservation")
+            tree.exposures.record_take_over(version.ballot, to_register(encoded), request.epoch)
             tree.offer(version, Offer(encoded, promise, Floors(to_version(request.floor), request.time_floor)))
 
     def check_page(self, page: SyncPage) -> None:
@@ -162,6 +172,16 @@ class Acceptors:
 
     def _store_reservation(self, ballot: Ballot) -> None:
         self._reserved = max(self._reserved, ballot)
+
+    def can_confirm(self, key: bytes, version: Version) -> bool:
+        """Whether the reference would confirm the tombstone from this node's durable state."""
+        promised, vote = self._durable.get(key, (NO_BALLOT, NO_VOTE))
+        is_busy = self._tree_of(key).exposures.pinned(self._node, self._epoch) is not None
+        return CollectingAcceptor(promised, vote, floors=self._durable_floors, is_busy=is_busy).confirm(version)
+
+    def has_held(self, key: bytes, version: Version) -> bool:
+        """Whether this node has durably had the tombstone, or a floor that covers it."""
+        return self._tree_of(key).has_voted(self._node, version) or version <= self._durable_floors.version
 
     def _collect(self, request: GcRequest) -> None:
         """Replace tombstones with the floor and the time floor (R10)."""
@@ -221,7 +241,11 @@ class Acceptors:
     def restart(
         self, trees: Iterable[Tree], recovered: Recovered, promise_floor: Ballot, damaged: Container[bytes] = ()
     ) -> None:
-        """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them."""
+        """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them.
+
+        So each key must be in its durable state, or in one that an uncommitted row led to. A key whose row has been
+        damaged may have any promise and any proposal.
+        """
         if promise_floor < self._reserved:
             raise RefinementError(f"(P5) node {self._node} restarts with a promise floor below its reservation")
         self._promise_floor = self._floor_at_restart = promise_floor
@@ -231,30 +255,30 @@ class Acceptors:
         for tree in trees:
             packed_ballot, packed, encoded = recovered(tree.key)
             promised, vote = to_ballot(packed_ballot), tree.vote_for(packed, encoded) if packed else NO_VOTE
-            if tree.key in damaged:
-                self._record_loss(tree.key)
-                self._store(tree.key, promised, vote, None)
             durable = self._durable.get(tree.key, (NO_BALLOT, NO_VOTE))
-            if (promised < durable[0] or vote.version < durable[1].version) and not self._is_stale(tree.key):
-                raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
-            state = (tree.key, promised, vote.version)
-            if promised != NO_BALLOT and state not in self._recoverable and state not in self._journaled:
-                raise tree.error(f"node {self._node} restarts with a promise or vote that the reference never held")
+            if (promised, vote.version) != (durable[0], durable[1].version):
+                if tree.key in damaged:
+                    self._record_loss(tree.key)
+                elif promised < durable[0] or vote.version < durable[1].version:
+                    raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
+                elif self._reached_in.get((tree.key, promised, vote.version), 0) <= self._committed:
+                    raise tree.error(f"(D3) node {self._node} restarts with a promise or vote that it did not have")
+            tree.exposures.unpin(self._node)
             self._acceptors[tree.key] = CollectingAcceptor(promised, vote)
             self._store(tree.key, promised, vote, None)
             self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
-        self._journaled.clear()
+        self._reached_in.clear()
+        self._committed = 0
 
     # Durable state.
 
     def _save(self, key: bytes, promise: Promise | None = None) -> None:
         acceptor = self._acceptors[key]
-        self._journaled.add((key, acceptor.promised, acceptor.vote.version))
+        self._reached_in[key, acceptor.promised, acceptor.vote.version] = self._sequence
         self._uncommitted.append((self._sequence, partial(self._store, key, acceptor.promised, acceptor.vote, promise)))
 
     def _store(self, key: bytes, promised: Ballot, vote: Vote, promise: Promise | None) -> None:
         self._durable[key] = (promised, vote)
-        self._recoverable.add((key, promised, vote.version))
         if promise is not None:
             self._tree_of(key).promises[promised, self._epoch][self._node] = promise
         elif vote is not NO_VOTE and not self._is_stale(key):

@@ -10,7 +10,20 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.engine import Effects
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.paxos.messages import Accepted, MapState, Message, Promised, Proposals, Reads, SyncPage, TakeOver, Versions
+from paxoskv.paxos.messages import (
+    Accepted,
+    Forwards,
+    GcReply,
+    GcRequest,
+    MapState,
+    Message,
+    Promised,
+    Proposals,
+    Reads,
+    SyncPage,
+    TakeOver,
+    Versions,
+)
 from paxoskv.sim.engine.refinement.acceptors import Acceptors, Recovered
 from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_version
 from paxoskv.sim.engine.refinement.tree import Proposal, Tree
@@ -27,10 +40,11 @@ class Refinement:
         self._trees: dict[bytes, Tree] = {}
         self._acceptors: dict[int, Acceptors] = {}
         self._prepares: dict[tuple[int, int, int], Proposals] = {}
-        """Requests by sender, recipient and number, like the next two."""
+        """Requests by sender, recipient and number, like the next three."""
         self._accepts: dict[tuple[int, int, int], Proposals] = {}
         """A retransmission replaces its original. It omits the keys whose votes the sender no longer counts."""
         self._reads: dict[tuple[int, int, int], Reads] = {}
+        self._collections: dict[tuple[int, int, int], GcRequest] = {}
         self._applied: Counter[int] = Counter()
         """By node: how many entries of its next journal row the reference has seen already."""
         self._heads: dict[Operation, Proposal | None] = {}
@@ -41,7 +55,7 @@ class Refinement:
         tree = self._tree_of(operation.key)
         self._heads[operation] = tree.head
         if operation.kind != operations.GET:
-            tree.submitted[node].append(operation)
+            tree.exposures.submit(node, operation)
 
     def started(
         self,
@@ -97,6 +111,7 @@ class Refinement:
     def _check_effects(self, node: int, effects: Effects[Message], sequence: int, journal: Sequence[Message]) -> None:
         sent: list[Proposals] = []
         take_overs: list[TakeOver] = []
+        confirmations: list[tuple[GcRequest, GcReply]] = []
         for peer, messages in effects.sends.items():
             for message in messages:
                 if type(message) is Proposals:
@@ -110,6 +125,12 @@ class Refinement:
                     take_overs.append(message)
                 elif type(message) is Reads:
                     self._reads[node, peer, message.number] = message
+                elif type(message) is Forwards:
+                    self._check_forwards(node, message)
+                elif type(message) is GcRequest:
+                    self._collections[node, peer, message.number] = message
+                elif type(message) is GcReply:
+                    confirmations.append((self._collections[peer, node, message.number], message))
                 elif type(message) is SyncPage:
                     self._acceptors[node].check_page(message)
                 elif type(message) is Accepted:
@@ -122,6 +143,8 @@ class Refinement:
         for entry in journal:
             if type(entry) is Proposals:
                 journaled.append(entry)
+            elif type(entry) is GcRequest:
+                self._check_drop(node, entry)
             elif type(entry) is MapState and entry.epoch not in self._placements:
                 self._learn(ClusterMap.decode(entry.map))
         acceptors = self._acceptors[node]
@@ -130,10 +153,45 @@ class Refinement:
             for request in sent:
                 self._check_sent(node, request)
         acceptors.apply(sequence, journal)
+        for operation, result in effects.answers:
+            self._check_answer(node, operation, result)
+        # An iteration can end a pin, confirm a tombstone and begin another pin. Only that order is allowed.
+        for asked, reply in confirmations:
+            self._check_confirmations(node, asked, reply)
         for take_over in take_overs:
             acceptors.offer(take_over)
-        for operation, result in effects.answers:
-            self._check_answer(operation, result)
+
+    def _check_forwards(self, node: int, message: Forwards) -> None:
+        """The owner applies B6 to the ballot that a write carries, so that must not exceed the true one."""
+        for item in message.items:
+            tree = self._tree_of(item.key)
+            for write in item.operations:
+                self.counts["forwarded writes checked"] += 1
+                if to_ballot(write.exposed) > tree.exposures.record_forward(node, write.number, to_ballot(item.ballot)):
+                    raise tree.error(
+                        f"(P7) node {node} forwards a write with a higher ballot than it was first sent at"
+                    )
+
+    def _check_confirmations(self, node: int, request: GcRequest, reply: GcReply) -> None:
+        if request.drop:
+            return
+        for index, (key, version) in enumerate(zip(request.keys, map(to_version, request.versions), strict=True)):
+            if index not in reply.exceptions:
+                tree = self._tree_of(key)
+                if not self._acceptors[node].can_confirm(key, version):
+                    raise tree.error(f"node {node} confirms the tombstone {show(version)}, unlike the reference")
+                self.counts["confirmations checked"] += 1
+                tree.confirmations[version, request.epoch].add(node)
+
+    def _check_drop(self, node: int, entry: GcRequest) -> None:
+        """Every replica must have confirmed. The home's confirmation is no message, so its durable state stands in."""
+        placement = self._placements[entry.epoch]
+        for key, version in zip(entry.keys, map(to_version, entry.versions), strict=True):
+            tree, home = self._tree_of(key), placement.home(key)
+            confirmed = tree.confirmations[version, entry.epoch]
+            for replica in placement.replicas(key).nodes:
+                if not (self._acceptors[home].has_held(key, version) if replica == home else replica in confirmed):
+                    raise tree.error(f"node {node} drops {show(version)} without the confirmation of node {replica}")
 
     def _add_proposals(self, node: int, requests: list[Proposals]) -> None:
         new: dict[tuple[int, bytes], tuple[int, bytes]] = {}
@@ -190,10 +248,11 @@ class Refinement:
         if not tree.has_voted(node, version):
             raise tree.error(f"node {node} reports a vote for {show(version)} that the reference has not durably cast")
 
-    def _check_answer(self, operation: Operation, result: Result) -> None:
+    def _check_answer(self, node: int, operation: Operation, result: Result) -> None:
         if operation not in self._heads:
             return  # A scan.
         oldest = self._heads.pop(operation)
+        self._trees[operation.key].exposures.unpin(node, operation)
         if result.status < operations.ERROR_STATUS_MIN:
             self.counts["answers checked"] += 1
             if operation.kind == operations.GET:

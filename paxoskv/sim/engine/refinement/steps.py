@@ -14,7 +14,6 @@ from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
 from paxoskv.core.retry import TIMESTAMP_MAX, timestamp_of, without_value
 from paxoskv.paxos import reference
-from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.reference import Register, Version, Vote, Write
 from paxoskv.sim.engine.mode import VALUE_BYTES_MAX
 from paxoskv.sim.engine.refinement.terms import Value, pack
@@ -33,11 +32,11 @@ class ReplayedStep(NamedTuple):
 class Search:
     """Finds the sequences of steps that lead from `parent` to `proposal`.
 
-    `first` is the ballot's first unused step, and `submitted` has the key's writes by origin.
+    `first` is the ballot's first unused step. `applicable` has, by origin, the key's writes that B6 and P7 allow.
     """
 
     def __init__(
-        self, parent: Register, first: int, proposal: Vote, submitted: Mapping[int, Sequence[Operation]]
+        self, parent: Register, first: int, proposal: Vote, applicable: Mapping[int, Sequence[Operation]]
     ) -> None:
         self.is_cut_short = False
         """The last search was too large to finish."""
@@ -50,12 +49,10 @@ class Search:
         """By origin, in the order of their last steps: the writes that the proposal may have applied."""
         self._origin_at: dict[int, int] = {}
         """The steps that the lineage fixes."""
-        horizon = ballot_of(goal.value.horizon)
         for origin, (number, version) in sorted(goal.lineage.items(), key=lambda entry: entry[1].version):
             if not reference.has_applied(parent, origin, number):
                 after = parent.lineage[origin].number if origin in parent.lineage else 0
-                # A write that was exposed below the horizon may have been applied before a collection (B6).
-                writes = [w for w in submitted.get(origin, ()) if after < w.number <= number and w.exposed > horizon]
+                writes = [write for write in applicable[origin] if after < write.number <= number]
                 self._writes[origin] = sorted(writes, key=lambda write: write.number)
                 self._origin_at[version.step] = origin
         self._last_write = max(self._origin_at, default=first - 1)

@@ -15,6 +15,7 @@ from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import reference
 from paxoskv.paxos.reference import NO_VOTE, Ballot, Floors, Register, Version, Vote
+from paxoskv.sim.engine.refinement.exposure import Exposures
 from paxoskv.sim.engine.refinement.steps import Search
 from paxoskv.sim.engine.refinement.terms import RefinementError, Value, show, to_register, to_version
 
@@ -65,11 +66,12 @@ class Tree:
         self.proposals: dict[Version, Proposal] = {}
         self.head: Proposal | None = None
         """The highest chosen proposal."""
-        self.submitted: dict[int, list[Operation]] = defaultdict(list)
-        """The writes of clients and of the transaction layer, by origin."""
+        self.exposures = Exposures()
         self.promises: dict[tuple[Ballot, int], dict[int, Promise]] = defaultdict(dict)
         """By ballot and epoch, then by node."""
         self.offers: dict[Version, Offer] = {}
+        self.confirmations: dict[tuple[Version, int], set[int]] = defaultdict(set)
+        """By tombstone and epoch: the replicas that have confirmed it to a peer."""
         self.collected: set[Version] = set()
         """The tombstones that any replica has dropped."""
         self.void_votes: set[tuple[int, Version]] = set()
@@ -153,12 +155,17 @@ class Tree:
         first = 1 if tail is None else tail.vote.version.step + 1
         if ballot.node != node or step < first:
             raise self.error(f"(A3) node {node} proposes {show(vote.version)}, which is not its next step")
+        horizon = to_version(vote.register.value.horizon).ballot
+        if ballot <= horizon:
+            raise self.error(f"(B6) the ballot of {show(vote.version)} is not above its horizon")
+        self.exposures.record_proposal(ballot, vote.register)
+        applicable = {each: self.exposures.applicable(each, horizon, node, epoch) for each in vote.register.lineage}
         proposal = Proposal(vote, encoded)
         promises = promises or self.promises[ballot, epoch]
         parents = self._first_parents(vote, epoch, promises) if tail is None else [(tail, tail.vote.register)]
         for parent, register in parents:
             if reference.covers(vote.register, register):
-                proposal.searches.append(Search(register, first, vote, self.submitted))
+                proposal.searches.append(Search(register, first, vote, applicable))
                 proposal.parents += [] if parent is None else [parent]
         if not proposal.searches:
             wanted = "the highest vote in a quorum of durable promises" if tail is None else "the step before it"
