@@ -134,6 +134,14 @@ def test_a_budget_drops_no_ordinary_case_of_a_safety_critical_test():
     assert assign("cli/test_output.py") == [tiers.EXTENDED, tiers.SLOW, tiers.SLOW]
 
 
+def test_every_test_with_a_case_of_up_to_five_seconds_has_one_in_ci():
+    listed = long_cases.load(ROOT)
+    in_ci = {name.partition("[")[0] for name, tier in tiers.assign(listed).items() if tier != tiers.SLOW}
+    omitted = [name for name, seconds in listed.items() if seconds <= 5 and name.partition("[")[0] not in in_ci]
+    assert omitted
+    assert not [name for name in omitted if not re.search(r"^tests/(bench|comparison)/|/test_benchmark", name)]
+
+
 def test_a_skipped_case_is_not_quick_until_it_is_measured():
     name = "tests/sim/system/test_no_stall.py::test"
     listed = long_cases.merge({}, {name: Cost(was_skipped=True)})

@@ -113,6 +113,7 @@ class AcceptorService:
         acceptor = self._acceptor
         answers: list[Message] = []
         sequence = 0  # The journal row that the answers wait for.
+        request = message
         refusals: list[Refusal] = []
         shortened: Shortened | None = None
         if type(message) is TakeOver:
@@ -156,7 +157,7 @@ class AcceptorService:
         is_sent = self._durability.reply_when_durable(sequence, sender, answers)
         if not is_sent and refusals:
             self._durability.reply_now(sender, [Refused(message.number, tuple(refusals))])
-        if not is_sent and sender != self._context.node and changes_bytes(message) > LARGE_BYTES:
+        if not is_sent and sender != self._context.node and changes_bytes(request) > LARGE_BYTES:
             self._durability.track_large_batch(sequence, sender, message.number)
 
     def on_reads(self, sender: int, message: Reads) -> None:

@@ -89,13 +89,15 @@ class ShortAccepts:
     def expand_entry(self, entry: Shortened) -> Proposals:
         """Return the part of a journal entry that a replay must apply (U3). Raises DamagedBase.
 
-        The acceptor had each base when it wrote the entry. The journal has only granted steps (D3), so a replay takes
-        a record through the states that it had then, and no others. The record is therefore at another version only if
-        a checkpoint has saved a later state of it, and there are two such cases:
+        The acceptor had each base when it wrote the entry. The journal has only granted steps (D3), so a replay casts
+        no vote that the acceptor did not. The record is therefore at another version only if a checkpoint has saved a
+        later state of it, and there are three such cases:
 
         - The record has not been deleted since the vote. The saved state then has this vote or a higher one.
-        - It has been dropped or purged. A checkpoint saves a deletion only once it is committed (C2), so the deletion
-          follows in the journal. Replaying it would erase the vote, and every later entry finds what it found then.
+        - It has been purged. A checkpoint saves a deletion only once it is committed (C2), so the purge follows in the
+          journal. Replaying it erases the record, and every later entry finds what the acceptor found.
+        - It has been dropped. The drop follows too, and removes every vote up to the tombstone, including this one. It
+          leaves a higher vote that the checkpoint has saved, for which the first case applies to the later entries.
         """
         request, resident = entry.request, self._records.resident
         keys, versions = request.accept_keys, request.accept_versions

@@ -14,6 +14,7 @@ from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import GcRequest, Message, Purged, Shortened
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.recovery import FLOOR_KEY
+from paxoskv.paxos.register import EMPTY, is_tombstone
 from paxoskv.wire import paxos
 
 
@@ -35,6 +36,13 @@ class ReplayCheck:
         self._live = live
         self._records = records
         self._journal = [paxos.CODEC.decode(entry) for row in rows for entry in msgpack.unpackb(row, use_list=False)]
+        self._deleted_at = {
+            key: position
+            for position, entry in enumerate(self._journal)
+            if isinstance(entry, GcRequest | Purged)
+            for key in entry.keys
+        }
+        """By key: the position in the journal of its last drop or purge."""
         self._committed = committed
         self._damaged = damaged
         self._crash = f"a crash of node {live.node} would"
@@ -54,26 +62,20 @@ class ReplayCheck:
                 self._compare(self._record(self._live, key), self._record(self._recovered, key))
 
     def _replay(self) -> None:
-        deleted_at = {
-            key: position
-            for position, entry in enumerate(self._journal)
-            if isinstance(entry, GcRequest | Purged)
-            for key in entry.keys
-        }
         self._recover(())
         start = 0
         for position, entry in enumerate(self._journal):
             if isinstance(entry, Shortened):
                 self._recover(self._journal[start:position])
                 start = position
-                self._check_skipped_votes(entry, position, deleted_at)
+                self._check_skipped_votes(entry, position)
         self._recover(self._journal[start:])
 
     def _recover(self, entries: Sequence[Message]) -> None:
         while missing := self._recovered.recover(entries):
             self._recovered.loaded({key: self._records.get(key) for key in missing}, 0.0)
 
-    def _check_skipped_votes(self, entry: Shortened, position: int, deleted_at: Mapping[bytes, int]) -> None:
+    def _check_skipped_votes(self, entry: Shortened, position: int) -> None:
         """Check rule U3's argument for the entry that the replay has reached: a skipped vote must have no effect.
 
         Its record has that vote or a later one, or else the journal goes on to delete the key. The record is then void,
@@ -83,7 +85,7 @@ class ReplayCheck:
         for key, version, base in zip(request.accept_keys, request.accept_versions, entry.bases, strict=True):
             found = self._record(self._recovered, key).accepted
             if base and found != base and key not in self._damaged:
-                assert found >= version or deleted_at.get(key, -1) > position, (
+                assert found >= version or self._deleted_at.get(key, -1) > position, (
                     f"(U3) {self._crash} skip its vote {show_version(version)} on {key!r} at {show_version(found)}"
                 )
 
@@ -93,16 +95,36 @@ class ReplayCheck:
     def _compare(self, before: Record, after: Record) -> None:
         """Require the node's durable state. A checkpoint may also have saved a later vote, but no later deletion."""
         key, crash, votes = before.key, self._crash, self._votes_since_commit(before)
+        if key in self._deleted_at and self._is_collected(*votes[-1]):
+            votes.append((0, EMPTY))
         durable = votes[-1][0]
         assert after.accepted >= durable, f"(D1) {crash} lose its vote {show_version(durable)} on {key!r}"
         assert (after.accepted, after.register) in votes, (
             f"(D3) {crash} give it a vote {show_version(after.accepted)} on {key!r} that it does not have"
         )
-        if before.sequence <= self._committed:
+        if self._is_promise_committed(before):
             assert after.promised >= before.promised, f"(A1) {crash} lose its promise on {key!r}"
             assert after.promised == before.promised, (
                 f"(D3) {crash} give it a promise {show_ballot(after.promised)} on {key!r} that it does not have"
             )
+
+    def _is_collected(self, version: int, register: bytes) -> bool:
+        """Whether a vote is a tombstone that the floor stands in for.
+
+        A node may get a tombstone again after it has dropped it. Replaying the drop can remove that second copy too.
+        """
+        return 0 < version <= self._recovered.acceptor.floor and is_tombstone(register)
+
+    def _is_promise_committed(self, record: Record) -> bool:
+        """Whether the journal is known to have the record's promise.
+
+        A record that was loaded again has no sequence number, although its promise may still wait for a commit. That
+        shows only if replaying a purge erases the stored record. The reply to the Prepare still waits for that commit.
+        """
+        has_uncommitted_rows = self._live.acceptor.store.sequence - 1 > self._committed or self._live.durability.waiting
+        if not record.sequence and has_uncommitted_rows and record.key in self._deleted_at:
+            return False
+        return record.sequence <= self._committed
 
     def _votes_since_commit(self, record: Record) -> list[tuple[int, bytes]]:
         """Return the record's versions and registers, from the current one back to the durable one."""

@@ -6,6 +6,7 @@
 | `extended` | `make test-ci` | The cheapest case of each test that GUARANTEES.md cites, and `ALWAYS_IN_CI` |
 | | | Every case of ordinary cost in `SAFETY_CRITICAL` |
 | | | The cases of every other test that fit its budget |
+| | | The cheapest case of each test that has none by these rules, if it is of ordinary cost |
 | `slow` | `make test-release` | The rest |
 
 A pattern matches the start of a case's id, without "tests/". tests/test_tiers.py fails if a pattern matches nothing.
@@ -70,7 +71,7 @@ NOT_SAFETY_CRITICAL = (
 )
 # These count as safety-critical in those files too.
 MUTANTS = (r"sim/system/.*mutant", r"sim/test_explore.py::test_search_")
-ORDINARY_CASE_S = 3.0
+ORDINARY_CASE_S = 5.0
 # Whatever they cost.
 ALWAYS_IN_CI = (
     # Every engine mutant.
@@ -113,11 +114,10 @@ ALWAYS_IN_CI = (
     r"test_import_cycles.py",
     r"test_tiers.py",
 )
+# The benchmarks' own tests. Only these may have a case of ordinary cost, and yet none in CI.
+BENCHMARKS = (r"bench/", r"comparison/", r"check/\w+/test_benchmark")
 RELEASE_ONLY = (
-    # The benchmarks' own tests.
-    r"bench/",
-    r"comparison/",
-    r"check/\w+/test_benchmark",
+    *BENCHMARKS,
     # Running beside releases before 0.2.0.
     r"compat/.*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
@@ -208,7 +208,17 @@ def assign(listed):
             files_with_raft.add(file)
         else:
             tiers[name] = EXTENDED
-    return tiers
+    return tiers | dict.fromkeys(_cheapest_cases_of_omitted_tests(listed, tiers), EXTENDED)
+
+
+def _cheapest_cases_of_omitted_tests(listed, tiers):
+    """Yield the cheapest case of each test whose listed cases are all slow, if that case is of ordinary cost."""
+    covered = {name.partition("[")[0] for name, tier in tiers.items() if tier != SLOW}
+    for name in sorted(listed, key=lambda name: (listed[name], name)):
+        test = name.partition("[")[0]
+        if test not in covered and listed[name] <= ORDINARY_CASE_S and not matches(name, *BENCHMARKS):
+            covered.add(test)
+            yield name
 
 
 def pytest_addoption(parser):

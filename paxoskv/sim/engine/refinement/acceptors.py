@@ -259,6 +259,8 @@ class Acceptors:
             if (promised, vote.version) != (durable[0], durable[1].version):
                 if tree.key in damaged:
                     self._record_loss(tree.key)
+                elif (promised, vote) == (durable[0], NO_VOTE) and durable[1].version in tree.collected:
+                    self._counts["exempt: tombstones dropped again"] += 1  # The floor stands in for them.
                 elif promised < durable[0] or vote.version < durable[1].version:
                     raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
                 elif self._reached_in.get((tree.key, promised, vote.version), 0) <= self._committed:
