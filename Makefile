@@ -79,7 +79,7 @@ help:
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
 	@echo "make fuzz          fuzz each parser for ten minutes"
-	@echo "make sim           run 2,000 simulations with faults, on all cores"
+	@echo "make sim           run 2,000 simulations with faults, and 1,000 with changes of members too, on all cores"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
 	@echo "make soak          run a cluster under load and faults for 30 minutes; report memory, descriptors and disk"
 	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"
@@ -195,12 +195,12 @@ test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
 
 # Use the faster compiled build (`make compiled`) if it is up to date.
+# The second command's runs change the members as well.
 sim: $(RUNTIME)
-	@if $(MAKE) --question --no-print-directory $(COMPILED) 2>/dev/null; then \
-		$(COMPILED_VENV)/bin/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
-	else \
-		$(BIN)/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
-	fi
+	@if $(MAKE) --question --no-print-directory $(COMPILED) 2>/dev/null; then bin=$(COMPILED_VENV)/bin; else bin=$(BIN); fi; \
+	set -ex; \
+	$$bin/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
+	$$bin/paxoskv simulate --mode $(MODE) --moves --seeds 0:1000
 
 verify: $(RUNTIME)
 	$(BIN)/paxoskv verify --mode $(MODE) --duration 60

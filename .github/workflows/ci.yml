@@ -15,7 +15,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     # .ci/run installs Debian's packages as root. An init process reaps the orphans that tests leave.
     container:
       image: python:3.11-bookworm

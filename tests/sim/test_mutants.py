@@ -12,6 +12,9 @@ from pathlib import Path
 
 import pytest
 from harness.mutants import (
+    FORWARDS_RAISED_BALLOT,
+    JOURNALS_REFUSED_ACCEPTS,
+    JOURNALS_REFUSED_PREPARES,
     KEEPS_DROPPED_TOMBSTONE,
     KEEPS_LOWEST_PROMISE_FLOOR,
     LEAP,
@@ -25,6 +28,7 @@ from harness.mutants import (
     PAXOS_TAKE_OVER_RACES,
     PAXOS_TOMBSTONE_GC,
     RENEWS_EVERY_EXPOSURE,
+    SAVES_UNCOMMITTED_PURGE,
     MethodMutant,
     Mutant,
     planted,
@@ -100,6 +104,25 @@ def test_the_simulator_catches_each_transaction_mutant(mode: str, mutant: Mutant
     # A mutant that merely crashes the layer, or makes the history too hard, says nothing about the checks.
     failing = _find(mutant, mode, simulations.configuration, ("exception", "undecided"))
     assert run.simulate(failing).failure is None, "the run also fails without the mutant"
+
+
+@pytest.mark.parametrize(
+    ("mutant", "moves", "words"),
+    [
+        (JOURNALS_REFUSED_ACCEPTS, False, "(D3)"),
+        (JOURNALS_REFUSED_PREPARES, False, "(D3)"),
+        (FORWARDS_RAISED_BALLOT, False, "(P7)"),
+        (SAVES_UNCOMMITTED_PURGE, True, "would lose its vote"),
+    ],
+    ids=["refused Accept", "refused Prepare", "raised ballot", "uncommitted purge"],
+)
+def test_the_simulator_catches_these_mutants_in_the_first_seeds_of_make_sim(mutant, moves, words) -> None:
+    """Their effects on clients are far too rare for random search, so the rules are checked where they are used."""
+    simulations = run.Simulations("paxos", None, 300, moves=moves)
+    with planted(mutant):
+        report = next(each for each in map(simulations.simulate, range(50)) if each.failure is not None)
+    assert words in report.failure.message
+    assert simulations.simulate(report.seed).failure is None, "the run also fails without the mutant"
 
 
 def test_the_simulator_catches_an_owner_that_trusts_its_damaged_disk() -> None:

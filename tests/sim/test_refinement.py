@@ -14,12 +14,13 @@ from paxoskv.core.retry import WriteIds
 from paxoskv.paxos import register
 from paxoskv.paxos.ballot import ballot_of, make_ballot
 from paxoskv.paxos.messages import GcRequest, Proposals, TakeOver
-from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Ballot, Version
+from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Applied, Ballot, Register, Version
 from paxoskv.sim.engine import paxos, run
-from paxoskv.sim.engine.configuration import Configuration, draw
+from paxoskv.sim.engine.configuration import Configuration, add_take_overs, draw
 from paxoskv.sim.engine.refinement.acceptors import Acceptors
 from paxoskv.sim.engine.refinement.check import Refinement
-from paxoskv.sim.engine.refinement.terms import RefinementError, pack
+from paxoskv.sim.engine.refinement.exposure import Exposures
+from paxoskv.sim.engine.refinement.terms import RefinementError, pack, to_version
 from paxoskv.sim.engine.refinement.tree import Promise, Tree
 from paxoskv.sim.engine.simulation import Simulation
 
@@ -65,6 +66,7 @@ def only_refinement(monkeypatch: pytest.MonkeyPatch) -> None:
     """Turn off the simulator's invariants. `Simulation` itself does not check linearizability."""
     for invariant in (paxos.JoinInvariants, paxos.RecoveryCheck, paxos.SyncInvariant):
         monkeypatch.setattr(invariant, "check", lambda *_: None)
+    monkeypatch.setattr(paxos.RecoveryCheck, "compare", lambda *_: None)
     monkeypatch.setattr(paxos._Watch, "_see", lambda *_: None)
 
 
@@ -78,7 +80,7 @@ def is_reported(configuration: Configuration, words: str) -> bool:
 @pytest.mark.parametrize(
     ("name", "words"),
     [
-        ("promise check skipped on accept", "the reference has not durably cast"),
+        ("promise check skipped on accept", "journals an Accept"),
         ("accepted value ignored", "does not descend from the highest vote"),
         ("no lineage", "no sequence of submitted writes"),
         ("forward answered from an unchosen step", "no chosen step gave it"),
@@ -86,7 +88,7 @@ def is_reported(configuration: Configuration, words: str) -> bool:
         ("first accepted value instead of the highest", "does not descend from the highest vote"),
         ("take-over ignores a later vote", "(P3)"),
         ("everything revealed before its commit", "the reference has not durably made"),
-        ("equal ballot promised", "the reference has not durably made"),
+        ("equal ballot promised", "journals a Prepare"),
         ("tombstones leave no floor", "the reference has not durably"),
         ("reads see uncommitted votes", "the reference has not durably cast"),
         ("promise not persisted", "has lost a durable promise"),
@@ -106,6 +108,43 @@ def test_the_refinement_check_alone_catches_a_move_that_copies_an_unchosen_vote(
     simulations = run.Simulations("paxos", None, 120, moves=True, transactions=False)
     with planted(mutants.COPIES_UNCHOSEN):
         assert any(is_reported(simulations.configuration(seed), "from a minority") for seed in SEEDS)
+
+
+ACCEPTOR = "paxoskv.paxos.acceptor:Acceptor."
+COLLECTION_MUTANTS = {
+    BY_NAME["tombstone dropped after only a majority confirms"]: "without the confirmation of node",
+    Mutant("confirmed before its commit", "D1", ACCEPTOR + "_is_collectable", "<= self.store.durable", ">= 0"): (
+        "confirms the tombstone"
+    ),
+    Mutant("confirmed without a floor", "section 6", ACCEPTOR + "lacking", "durable) < version", "durable) < 0"): (
+        "confirms the tombstone"
+    ),
+    mutants.RENEWS_EVERY_EXPOSURE: "(P7)",
+}
+
+
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("only_refinement")
+@pytest.mark.parametrize("mutant", COLLECTION_MUTANTS, ids=str)
+def test_the_refinement_check_alone_catches_a_broken_rule_of_collection(mutant: Mutant):
+    def configure(seed: int) -> Configuration:
+        return add_take_overs(draw(seed, nodes=3, operations=120))
+
+    with planted(mutant):
+        assert any(is_reported(configure(seed), COLLECTION_MUTANTS[mutant]) for seed in SEEDS)
+
+
+def test_only_the_origin_may_apply_a_write_that_it_has_pinned_below_the_horizon():
+    exposures, write, first, horizon = Exposures(), Operation(PUT, KEY, b""), Ballot(1, 1), Ballot(5, 2)
+    exposures.submit(1, write)
+    write.number, write.exposed = 7, make_ballot(9, 1)  # The engine's own note does not count.
+    exposures.record_take_over(first, Register(None, {1: Applied(7, Version(first, 1))}), epoch=0)
+    assert exposures.applicable(1, NO_BALLOT, proposer=2, epoch=0) == [write]
+    assert exposures.applicable(1, horizon, proposer=1, epoch=0) == [write]
+    assert not exposures.applicable(1, horizon, proposer=2, epoch=0)
+    assert not exposures.applicable(1, horizon, proposer=1, epoch=1)
+    exposures.unpin(1, write)
+    assert not exposures.applicable(1, horizon, proposer=1, epoch=0)
 
 
 def test_a_violation_that_no_client_sees_fails_the_run():
@@ -156,7 +195,9 @@ def take_over_at_a_voter_that_has_collected(clause: str) -> str:
     cluster.engine(2).proposer.rounds.clear()
     cluster.run_among(seconds=0.005)
     tombstone = cluster.record(3, b"other").accepted
-    cluster.engine(3).receive(1, [GcRequest(0, True, (b"other",), (tombstone,))], cluster.now)
+    cluster.refinement._trees[b"other"].confirmations[to_version(tombstone), 0].update((1, 2, 3))
+    drop = cluster.refinement._collections[1, 3, 0] = GcRequest(0, True, (b"other",), (tombstone,))
+    cluster.engine(3).receive(1, [drop], cluster.now)
     cluster.end_iteration(3)
     cluster.commit(3)
     sender = 1 if clause == "base" else 2
@@ -201,16 +242,25 @@ def test_values_chosen_on_two_branches_are_reported():
         choose(Ballot(2, 2))
 
 
+def test_a_ballot_that_is_not_above_its_horizon_is_reported():
+    tree, ballot = Tree(b"key", {0: Placement(ClusterMap.of((1, 2, 3)))}, Counter()), Ballot(1, 1)
+    tree.promises[ballot, 0] = dict.fromkeys((1, 2), Promise(NO_VOTE, Version(ballot, 7), 0))
+    with pytest.raises(RefinementError, match="not above its horizon"):
+        tree.propose(1, 0, pack(Version(ballot, 1)), register.beginning(pack(Version(ballot, 7))))
+
+
 def test_a_restart_does_not_legitimise_a_refused_vote():
     tree = Tree(b"key", {0: Placement(ClusterMap.of((1, 2, 3)))}, Counter())
     tree.promises[Ballot(1, 1), 0] = dict.fromkeys((1, 3), Promise(NO_VOTE, NO_VOTE.version, 0))
     packed, encoded = pack(Version(Ballot(1, 1), 1)), register.beginning(0)
     tree.propose(1, 0, packed, encoded)
     acceptors, higher = Acceptors(2, 0, lambda _: tree, Counter()), make_ballot(2, 2)
-    acceptors.apply(1, [Proposals(1, (b"key",), (higher,), (0,), (b"key",), (packed,), (encoded,))])
+    acceptors.apply(1, [Proposals(1, (b"key",), (higher,), (0,), (), (), ())])
+    with pytest.raises(RefinementError, match="which the reference refuses"):
+        acceptors.apply(1, [Proposals(1, (), (), (), (b"key",), (packed,), (encoded,))])
     acceptors.commit(1)
     acceptors.restart([tree], lambda _: (higher, 0, b""), NO_BALLOT)
-    with pytest.raises(RefinementError, match="the reference never held"):
+    with pytest.raises(RefinementError, match="that it did not have"):
         acceptors.restart([tree], lambda _: (higher, packed, encoded), NO_BALLOT)
 
 

@@ -3,6 +3,7 @@
 import gc
 import subprocess
 import sys
+from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -130,6 +131,30 @@ def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_o
 @pytest.mark.parametrize("seed", [3758, 4261])
 def test_a_sync_need_not_dispute_a_vote_that_is_cast_at_the_start_of_its_page(seed) -> None:
     assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [810007, 43, 180],
+    ids=["a synced row is hidden", "a page is reused after a key's first vote", "a promise is reloaded early"],
+)
+def test_the_checks_of_moves_raise_no_false_alarm(seed) -> None:
+    assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
+
+
+def test_runs_with_arriving_slots_combine_moves_collection_and_short_accepts() -> None:
+    configurations = map(run.Simulations("paxos", None, 300, moves=True).configuration, range(100))
+    aimed = [each for each in configurations if each.checkpoint_races]
+    assert len(aimed) > 20
+    marks = Counter()
+    for configuration in aimed[:2]:
+        report = run.simulate(configuration)
+        assert report.failure is None
+        marks += report.marks
+    for name in ("checkpoint races", "checkpoint keeps a deleted record", "replay skips a short accept", "crashes"):
+        assert marks[name], name
+    for name in ("tombstones collected", "records purged", "votes copied"):
+        assert marks[f"reference: {name}"] >= 5, name
 
 
 def test_most_operations_complete() -> None:

@@ -53,9 +53,8 @@ class Moves:
 
     def _draw_change(self, current: ClusterMap) -> ClusterMap:
         rng = self._rng
-        if self._returning_share and len(current.ids) > _SHARD_REPLICAS and rng.random() < self._returning_share:
-            is_sharded = 0 < current.replicas < len(current.ids)
-            return current.begin_move(current.members, 0 if is_sharded else _SHARD_REPLICAS)
+        if self._returning_share:
+            return self._draw_arrival(current)
         staying = max(len(current.ids) - rng.choice((0, 0, 1, 1, 1, 2, 3)), 0)
         added = min(rng.choice((0, 0, 1, 1, 2, 3)) if staying else 3, _NODES_MAX - staying)
         ids = rng.sample(current.ids, staying) + [current.last_id + 1 + index for index in range(added)]
@@ -63,6 +62,14 @@ class Moves:
         if self._changes_replicas and (len(ids) == staying == len(current.ids) or rng.random() < 0.2):
             replicas = rng.choice((0, 1, 2, 3, 3, 3, 5))
         return current.begin_move([Member(node) for node in ids], replicas)
+
+    def _draw_arrival(self, current: ClusterMap) -> ClusterMap:
+        """Alternate between full replication and shards, so that slots leave and return. Or else replace one node."""
+        if len(current.ids) > _SHARD_REPLICAS and self._rng.random() < self._returning_share:
+            is_sharded = 0 < current.replicas < len(current.ids)
+            return current.begin_move(current.members, 0 if is_sharded else _SHARD_REPLICAS)
+        ids = [*self._rng.sample(current.ids, len(current.ids) - 1), current.last_id + 1]
+        return current.begin_move([Member(node) for node in ids], current.replicas)
 
     def observe(self, installed: ClusterMap) -> None:
         """Check a map that some node has installed, and act on it if it is the newest."""

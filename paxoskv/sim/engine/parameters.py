@@ -145,7 +145,7 @@ class Configuration:
     checkpoint_races: float = 0.0
     """Paxos: probability that a checkpoint overtakes a journal row that copies, drops or purges records."""
     returning_slots: float = 0.0
-    """Paxos: fraction of the moves that keep the members, and alternate between full replication and shards."""
+    """Paxos: fraction of moves that switch between full replication and shards. Above 0, the others replace a node."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""

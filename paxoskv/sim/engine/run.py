@@ -188,7 +188,7 @@ class Simulations:
             drawn = make_healthy(drawn, self.nodes)
         if transactions:
             drawn = add_transactions(drawn)
-        elif drawn.moves and self.mode == "paxos" and drawn.new_rng("arrivals").random() < _ARRIVING_SHARE:
+        elif drawn.moves and self.mode == "paxos" and drawn.new_rng("aims at gained slots").random() < _ARRIVING_SHARE:
             drawn = add_arriving_slots(drawn, self.nodes)
         elif suits_take_overs(drawn) and drawn.new_rng("aim").random() < _TAKE_OVERS_SHARE:
             drawn = add_take_overs(drawn)
