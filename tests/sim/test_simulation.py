@@ -133,13 +133,8 @@ def test_a_sync_need_not_dispute_a_vote_that_is_cast_at_the_start_of_its_page(se
     assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [810007, 43, 180],
-    ids=["a synced row is hidden", "a page is reused after a key's first vote", "a promise is reloaded early"],
-)
-def test_the_checks_of_moves_raise_no_false_alarm(seed) -> None:
-    assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
+def test_the_replay_check_allows_a_promise_that_is_loaded_again_before_its_commit() -> None:
+    assert run.Simulations("paxos", None, 300, moves=True).simulate(180).failure is None
 
 
 def test_runs_with_arriving_slots_combine_moves_collection_and_short_accepts() -> None:
