@@ -112,7 +112,7 @@ def test_every_pattern_matches_a_case():
     names = [name.removeprefix("tests/") for name in long_cases.load(ROOT)]
     selecting = (*tiers.ALWAYS_QUICK, *tiers.ALWAYS_IN_CI, *tiers.SAFETY_CRITICAL, *tiers.MUTANTS)
     assert not [pattern for pattern in selecting if "|" in pattern]
-    patterns = (*selecting, *tiers.NOT_SAFETY_CRITICAL, *tiers.RELEASE_ONLY)
+    patterns = (*selecting, *tiers.NOT_SAFETY_CRITICAL, *tiers.OUTSIDE_THE_BUDGET)
     assert not [pattern for pattern in patterns if not any(map(re.compile(pattern).match, names))]
 
 

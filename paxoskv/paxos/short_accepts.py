@@ -90,8 +90,8 @@ class ShortAccepts:
         """Return the part of a journal entry that a replay must apply (U3). Raises DamagedBase.
 
         The acceptor had each base when it wrote the entry. The journal has only granted steps (D3), so a replay casts
-        no vote that the acceptor did not. The record is therefore at another version only if a checkpoint has saved a
-        later state of it, and there are three such cases:
+        no vote that the acceptor did not acknowledge. The record is therefore at another version only if a checkpoint
+        has saved a later state of it, and there are three such cases:
 
         - The record has not been deleted since the vote. The saved state then has this vote or a higher one.
         - It has been purged. A checkpoint saves a deletion only once it is committed (C2), so the purge follows in the

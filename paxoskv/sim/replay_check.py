@@ -14,7 +14,7 @@ from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import GcRequest, Message, Purged, Shortened
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.recovery import FLOOR_KEY
-from paxoskv.paxos.register import EMPTY, is_tombstone
+from paxoskv.paxos.register import EMPTY
 from paxoskv.wire import paxos
 
 
@@ -43,6 +43,13 @@ class ReplayCheck:
             for key in entry.keys
         }
         """By key: the position in the journal of its last drop or purge."""
+        self._dropped = {
+            tombstone
+            for entry in self._journal
+            if isinstance(entry, GcRequest)
+            for tombstone in zip(entry.keys, entry.versions, strict=True)
+        }
+        """The keys and versions of the journal's drops."""
         self._committed = committed
         self._damaged = damaged
         self._crash = f"a crash of node {live.node} would"
@@ -95,7 +102,8 @@ class ReplayCheck:
     def _compare(self, before: Record, after: Record) -> None:
         """Require the node's durable state. A checkpoint may also have saved a later vote, but no later deletion."""
         key, crash, votes = before.key, self._crash, self._votes_since_commit(before)
-        if key in self._deleted_at and self._is_collected(*votes[-1]):
+        if (key, votes[-1][0]) in self._dropped:
+            # A node may accept a tombstone again after it has dropped it. Replaying the drop can remove that copy too.
             votes.append((0, EMPTY))
         durable = votes[-1][0]
         assert after.accepted >= durable, f"(D1) {crash} lose its vote {show_version(durable)} on {key!r}"
@@ -107,13 +115,6 @@ class ReplayCheck:
             assert after.promised == before.promised, (
                 f"(D3) {crash} give it a promise {show_ballot(after.promised)} on {key!r} that it does not have"
             )
-
-    def _is_collected(self, version: int, register: bytes) -> bool:
-        """Whether a vote is a tombstone that the floor stands in for.
-
-        A node may get a tombstone again after it has dropped it. Replaying the drop can remove that second copy too.
-        """
-        return 0 < version <= self._recovered.acceptor.floor and is_tombstone(register)
 
     def _is_promise_committed(self, record: Record) -> bool:
         """Whether the journal is known to have the record's promise.

@@ -116,7 +116,8 @@ ALWAYS_IN_CI = (
 )
 # The benchmarks' own tests. Only these may have a case of ordinary cost, and yet none in CI.
 BENCHMARKS = (r"bench/", r"comparison/", r"check/\w+/test_benchmark")
-RELEASE_ONLY = (
+# No budget admits these to CI. Except for the benchmarks', a test that has no other case there still gets its cheapest.
+OUTSIDE_THE_BUDGET = (
     *BENCHMARKS,
     # Running beside releases before 0.2.0.
     r"compat/.*\b(2b23b98|e889a799)\b",
@@ -196,7 +197,7 @@ def assign(listed):
             tiers[name] = QUICK
         elif name in evidence or matches(name, *ALWAYS_IN_CI):
             tiers[name] = EXTENDED
-        elif matches(name, *RELEASE_ONLY):
+        elif matches(name, *OUTSIDE_THE_BUDGET):
             tiers[name] = SLOW
             spent_s[test] -= seconds
         elif seconds <= ORDINARY_CASE_S and is_safety_critical(name):

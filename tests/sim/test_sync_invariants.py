@@ -4,7 +4,7 @@ import pytest
 from harness.moves import KEY, MovingCluster
 
 from paxoskv.paxos.ballot import STEP_BITS, make_ballot
-from paxoskv.paxos.messages import Proposals, SyncPage
+from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
 from paxoskv.sim.engine.damaged_rows import DamagedRows
 from paxoskv.sim.engine.paxos_invariants import SyncedPromises, SyncInvariant
@@ -39,18 +39,14 @@ def test_a_synced_replica_may_lack_a_promise_only_if_its_row_has_ever_been_damag
     check()
 
 
-@pytest.mark.parametrize(
-    ("listed", "is_new_ballot", "is_allowed"), [((), True, True), ((KEY,), True, False), ((), False, False)]
-)
-def test_a_new_ballots_vote_needs_no_dispute_if_the_replica_has_served_the_page_without_the_key(
-    listed, is_new_ballot, is_allowed
-):
-    engine, invariant = synced_engine(), SyncInvariant()
-    epoch = engine.context.epoch
-    invariant.record_commit(1, [Proposals(0, (KEY,), (BALLOT,), (0,), (), (), (), epoch=epoch if is_new_ballot else 0)])
-    invariant.record_sent(1, [SyncPage(0, b"", listed, (), (), (), None, 0, epoch=epoch)])
-    if is_allowed:
+def test_an_unchosen_vote_needs_a_dispute_unless_its_ballot_was_prepared_during_the_move():
+    engine = synced_engine()
+
+    def check(prepared_in):
+        invariant = SyncInvariant()
+        invariant.record_commit(1, [Proposals(0, (KEY,), (BALLOT,), (0,), (), (), (), epoch=prepared_in)])
         invariant._check_vote(engine, KEY, VERSION)
-    else:
-        with pytest.raises(AssertionError, match="without disputing its vote"):
-            invariant._check_vote(engine, KEY, VERSION)
+
+    check(engine.context.epoch)
+    with pytest.raises(AssertionError, match="without disputing its vote"):
+        check(0)

@@ -151,7 +151,6 @@ class _Watch:
             self._promises.check(engine, self._disks[node].damaged)
         for messages in effects.sends.values():
             self._see(messages)
-            self._syncs.record_sent(node, messages)
 
     def journaled(self, node: int, sequence: int, journal: Sequence[Any]) -> None:
         self._queued[node].append((sequence, self._whole.of_entries(journal) if self._has_short_accepts else journal))

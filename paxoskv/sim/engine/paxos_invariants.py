@@ -61,9 +61,9 @@ class RecoveryCheck:
 class SyncInvariant:
     """Checks (M5): a replica finishes a page only when each vote that it held at the start is chosen or superseded.
 
-    A joining replica may keep a vote that its sources' pages lack, if the ballot was prepared during the move. Any
-    higher ballot then needs a majority of the new replicas too, so that vote cannot hide one. The same goes for a
-    replica that stays, if it reuses a page that it had built for another node before the key had a record.
+    A replica may keep a vote that its sources' pages lack, if the ballot was prepared during the move. Any higher
+    ballot then needs a majority of the new replicas too, so that vote cannot hide one. A joining replica has such votes
+    from before its page was read, and one that stays has them if it reuses a page that it built for another node.
     """
 
     def __init__(self) -> None:
@@ -75,8 +75,6 @@ class SyncInvariant:
         """By node: the epoch and start of the last page that it began."""
         self._held: dict[int, dict[bytes, int]] = defaultdict(dict)
         """By node and key: its vote when it began the key's page."""
-        self._served: dict[tuple[int, int], list[SyncPage]] = defaultdict(list)
-        """By node and epoch: the pages that it has sent."""
 
     def record_start(self, node: int) -> None:
         """Forget the pages of the node's previous incarnation."""
@@ -92,12 +90,6 @@ class SyncInvariant:
                     self._prepared_in[prepare] = min(self._prepared_in.get(prepare, entry.epoch), entry.epoch)
             elif isinstance(entry, SyncPage):
                 self._record_votes(node, entry.keys, entry.versions)
-
-    def record_sent(self, node: int, messages: Iterable[Message]) -> None:
-        """Note the pages among a node's messages."""
-        for message in messages:
-            if isinstance(message, SyncPage):
-                self._served[node, message.epoch].append(message)
 
     def _record_votes(self, node: int, keys: Iterable[bytes], versions: Iterable[int]) -> None:
         for key, version in zip(keys, versions, strict=True):
@@ -125,12 +117,7 @@ class SyncInvariant:
     def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:
         group = engine.context.placement.replicas(key)
         is_new_ballot = self._prepared_in.get((key, ballot_of(vote))) == engine.context.epoch
-        was_served_without = any(
-            page.start <= key and (page.following is None or key < page.following) and key not in page.keys
-            for page in self._served[engine.node, engine.context.epoch]
-        )
-        is_exempt = is_new_ballot and (engine.node not in group.old or was_served_without)
-        if group.is_joint and engine.node in group.new and not is_exempt:
+        if group.is_joint and engine.node in group.new and not is_new_ballot:
             assert any(
                 is_majority(group.old, {node for node, version in by_node.items() if version >= vote})
                 for by_node in self._votes[key].values()

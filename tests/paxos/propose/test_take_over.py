@@ -12,6 +12,7 @@ from paxoskv.core.retry import TIMESTAMP_MAX
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, make_ballot
 from paxoskv.paxos.messages import GcRequest, Promised, Proposals, Reserved, SyncPage, TakeOver
+from paxoskv.paxos.propose.evaluate import Draft
 from paxoskv.wire import paxos
 
 ABC = (1, 2, 3)
@@ -507,6 +508,19 @@ def test_a_sender_that_has_left_the_replicas_does_not_repeat_a_collected_write()
     cluster.run_among(seconds=5.0, until=lambda: operation.done)
     assert cluster.result(operation).status == OutcomeUnknown.status
     assert cluster.get((2, 3, 4)) is None
+
+
+@catches("P7", "every write", "paxos.propose.evaluate:Draft.apply", "operation is not self.pinned", "not self.pinned")
+def test_only_the_write_of_the_take_over_is_exempt_from_the_horizon():
+    first, horizon, ballot = make_ballot(1, 1), make_ballot(5, 2), make_ballot(9, 1)
+    pinned, own, forwarded = writes = [Operation(APPEND, KEY, b"x") for _ in range(3)]
+    for number, write in enumerate(writes, 1):
+        write.number, write.exposed = number, first
+    draft = Draft(ballot << STEP_BITS, registers.beginning(horizon << STEP_BITS | 1), pinned)
+    assert draft.apply(2, forwarded, 100, 0).status == OutcomeUnknown.status
+    assert draft.apply(1, pinned, 100, 0).status == OK
+    assert draft.apply(1, own, 100, 0).status == OutcomeUnknown.status
+    assert draft.register.value == b"x"
 
 
 class Delays:

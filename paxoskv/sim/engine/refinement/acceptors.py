@@ -259,8 +259,8 @@ class Acceptors:
             if (promised, vote.version) != (durable[0], durable[1].version):
                 if tree.key in damaged:
                     self._record_loss(tree.key)
-                elif (promised, vote) == (durable[0], NO_VOTE) and durable[1].version in tree.collected:
-                    self._counts["exempt: tombstones dropped again"] += 1  # The floor stands in for them.
+                elif (promised, vote) == (durable[0], NO_VOTE) and self._has_floor_for(tree, durable[1].version):
+                    self._counts["exempt: tombstones dropped again"] += 1
                 elif promised < durable[0] or vote.version < durable[1].version:
                     raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
                 elif self._reached_in.get((tree.key, promised, vote.version), 0) <= self._committed:
@@ -271,6 +271,10 @@ class Acceptors:
             self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
         self._reached_in.clear()
         self._committed = 0
+
+    def _has_floor_for(self, tree: Tree, version: Version) -> bool:
+        """Whether the version is a collected tombstone, for which this node's floor stands in."""
+        return version in tree.collected and version <= self._durable_floors.version
 
     # Durable state.
 

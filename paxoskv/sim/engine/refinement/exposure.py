@@ -1,7 +1,7 @@
 """Where each write of one key was sent, as seen in its origin's messages and journal (B6, P7).
 
-The engine notes the same ballot in `Operation.exposed`. The check does not read that field, because a wrong value there
-is exactly the fault that would let a write be applied twice.
+The engine notes the same ballot in `Operation.exposed`. The check does not trust that field, because a wrong value
+there is exactly the fault that would let a write be applied twice.
 """
 
 from collections import defaultdict
