@@ -9,7 +9,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 
 import msgpack
 
-from paxoskv.paxos.ballot import show_ballot, show_version
+from paxoskv.paxos.ballot import ballot_of, show_ballot, show_version
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import GcRequest, Message, Purged, Shortened
 from paxoskv.paxos.records import Record, Records
@@ -102,8 +102,9 @@ class ReplayCheck:
     def _compare(self, before: Record, after: Record) -> None:
         """Require the node's durable state. A checkpoint may also have saved a later vote, but no later deletion."""
         key, crash, votes = before.key, self._crash, self._votes_since_commit(before)
-        if (key, votes[-1][0]) in self._dropped:
-            # A node may accept a tombstone again after it has dropped it. Replaying the drop can remove that copy too.
+        if (key, votes[-1][0]) in self._dropped and after.promised > ballot_of(votes[-1][0]):
+            # A node may accept a tombstone again after it has dropped it. Replaying the drop removes that copy too, if
+            # a higher promise has been saved. The drop and that Prepare alone would have left the same state.
             votes.append((0, EMPTY))
         durable = votes[-1][0]
         assert after.accepted >= durable, f"(D1) {crash} lose its vote {show_version(durable)} on {key!r}"

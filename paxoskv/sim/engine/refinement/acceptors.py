@@ -49,6 +49,8 @@ class Acceptors:
         """By state of an acceptor: the last journal row since the restart that has led to it."""
         self._committed = 0
         """The last committed row."""
+        self._dropped: set[tuple[bytes, Version]] = set()
+        """The tombstones whose drop this node has committed."""
         self._lost_promises: dict[bytes, Ballot] = {}
         """The highest promise that a damaged row has lost."""
         self._durable_floors = NO_FLOORS
@@ -195,6 +197,7 @@ class Acceptors:
                 raise tree.error(f"(X1) node {self._node} drops {show(version)}, which has a guard")
             self._counts["tombstones collected"] += 1
             tree.collected.add(version)
+            self._uncommitted.append((self._sequence, partial(self._dropped.add, (key, version))))
             self._save(key)
             self._raise_floors(acceptor.floors)
 
@@ -259,7 +262,7 @@ class Acceptors:
             if (promised, vote.version) != (durable[0], durable[1].version):
                 if tree.key in damaged:
                     self._record_loss(tree.key)
-                elif (promised, vote) == (durable[0], NO_VOTE) and self._has_floor_for(tree, durable[1].version):
+                elif vote is NO_VOTE and self._is_dropped_again(tree.key, promised):
                     self._counts["exempt: tombstones dropped again"] += 1
                 elif promised < durable[0] or vote.version < durable[1].version:
                     raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
@@ -272,9 +275,14 @@ class Acceptors:
         self._reached_in.clear()
         self._committed = 0
 
-    def _has_floor_for(self, tree: Tree, version: Version) -> bool:
-        """Whether the version is a collected tombstone, for which this node's floor stands in."""
-        return version in tree.collected and version <= self._durable_floors.version
+    def _is_dropped_again(self, key: bytes, promised: Ballot) -> bool:
+        """Whether a replay may have left only this promise, by removing a tombstone that was accepted after its drop.
+
+        With a promise above the tombstone's ballot, that is the state which the drop and a Prepare would have left.
+        """
+        durable, vote = self._durable.get(key, (NO_BALLOT, NO_VOTE))
+        was_promised = promised == durable or self._reached_in.get((key, promised, vote.version), 0) > self._committed
+        return (key, vote.version) in self._dropped and promised > vote.version.ballot and was_promised
 
     # Durable state.
 
