@@ -298,7 +298,7 @@ def test_moves_continue_from_a_map_that_another_release_encoded(fields):
 
 def test_simulated_moves_under_faults_break_no_invariant():
     totals = Totals()
-    for seed in range(12):
+    for seed in range(12, 24):
         report = Simulations("paxos", None, 80, replicas=3).simulate(seed)
         assert report.failure is None, seed
         totals.add(report)
