@@ -16,6 +16,10 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
     The senders must include a majority of each key's old replicas. A register is stored only if such a majority reports
     it, so that it is chosen. A copy of any other would be a vote that could make it look chosen after a higher ballot
     has superseded it.
+
+    The node compares its own vote with the sources' only for the keys that the result lists. A key is left out if the
+    node's own page shows that it already had the sources' vote and all their promises. Any vote that it has cast since
+    then keeps those promises. They include the promise floor, so every key is listed if the own page had a lower one.
     """
     shortest = min(pages.values(), key=lambda page: (page.following is None, page.following or b""))
     differing = _differing_keys(pages.values(), shortest)
@@ -24,8 +28,10 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
         for key, ballot, version, register in _rows(page):
             if key in differing:
                 reports.setdefault(key, []).append((version, ballot, register, sender))
+    promise_floor = max([page.promise_floor for page in pages.values()])
+    may_skip = node in pages and pages[node].promise_floor == promise_floor
     # What all senders report is chosen, and each of them has it already.
-    rows = [] if node in pages else [row for row in _rows(shortest) if row[0] not in differing]
+    rows = [] if may_skip else [row for row in _rows(shortest) if row[0] not in differing]
     disputed: list[bytes] = []
     for key, reported in reports.items():
         version, promised, register, _ = max(reported)
@@ -37,7 +43,7 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
             disputed.append(key)
             version, register = 0, EMPTY
         # A replica that stays usually has the record already, and need not load it.
-        if (version, promised, register, node) not in reported:
+        if not may_skip or (version, promised, register, node) not in reported:
             rows.append((key, promised, version, register))
     merged = SyncPage(
         shortest.number,
@@ -51,7 +57,7 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
         epoch=shortest.epoch,
         fraction=shortest.fraction,
         time_floor=max([page.time_floor for page in pages.values()]),
-        promise_floor=max([page.promise_floor for page in pages.values()]),
+        promise_floor=promise_floor,
     )
     return merged, disputed
 

@@ -10,7 +10,7 @@ from harness.moves import KEY, MovingCluster, key_where
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, OK, Operation
 from paxoskv.core.retry import WriteIds, as_resend
-from paxoskv.paxos.messages import ForwardReplies, Proposals, TakeOver
+from paxoskv.paxos.messages import ForwardReplies, Proposals, SyncPage, TakeOver
 
 ABC = (1, 2, 3)
 OTHER = b"other"
@@ -57,6 +57,57 @@ def sync_from_a_sender_that_has_lost_its_promise():
     cluster.end_iteration(3)
     cluster.engine(1).context.promise_floor = 0  # Safety must not depend on what a proposer has heard.
     assert cluster.call((1, 4), APPEND, b"b").status == OK
+    return cluster.get((3, 4))
+
+
+def run_without_pages_to(cluster, receivers, nodes, until):
+    """Run the nodes, and return the sync pages for these receivers instead of delivering them."""
+    held = []
+
+    def is_done():
+        for packet in [each for each in cluster.packets if type(each.message) is SyncPage and each.target in receivers]:
+            cluster.packets.remove(packet)
+            held.append(packet)
+        return until()
+
+    cluster.run_among(nodes, 10.0, until=is_done)
+    assert until()
+    return held
+
+
+def vote_between_the_own_page_and_the_promise_floor():
+    """Nodes 1 and 4 vote for a superseded step after they have read their own pages, which agree with the others'.
+
+    Only the sources' promise floor tells them of the take-over that node 3 has voted for. It takes seven replicas for
+    two that have not copied that promise floor in an earlier move. spec/runs/test_move.py has the same run.
+    """
+    cluster = start_cluster()
+    cluster.put(ABC, b"a")
+    cluster.submit(2, append(cluster, b"c"))
+    cluster.deliver(*cluster.of(2, 3, TakeOver))
+    cluster.commit(3)
+    cluster.packets.clear()
+    cluster.crash(2)
+    cluster.restart(2)
+    cluster.take_over = False
+    reachable, stayers = (2, 1, 4, 5, 6, 7), (1, 4)
+    cluster.begin_move((2, 1), range(1, 8))
+    run_without_pages_to(cluster, stayers, reachable, lambda: not any(cluster.map(node).move for node in reachable))
+    assert cluster.get((4, 1, 5, 6)) == b"a"
+    cluster.begin_move(reachable, (1, 3, 4))
+    end = cluster.now + 0.5
+    pages = run_without_pages_to(cluster, stayers, reachable, lambda: cluster.now > end)
+    cluster.engine(1).context.promise_floor = 0  # As if the announcements had been lost.
+    cluster.submit(1, Operation(APPEND, KEY, b"b", deadline=cluster.now + 0.001))
+    cluster.deliver(*cluster.of(1, 4, Proposals))
+    cluster.packets.clear()
+    cluster.run_among((1,), 0.1)
+    cluster.run_among((4,), 0.1)
+    cluster.packets += pages
+    cluster.finish_move(reachable)
+    cluster.engine(3).offer_map(cluster.map(4), cluster.now)
+    cluster.end_iteration(3)
+    assert cluster.get((1, 4)) == b"ab"
     return cluster.get((3, 4))
 
 
@@ -120,6 +171,7 @@ def resend_a_take_over_of_two_keys():
 
 CASES = [
     (sync_from_a_sender_that_has_lost_its_promise, b"ab", mutants.KEEPS_LOWEST_PROMISE_FLOOR, b"ac"),
+    (vote_between_the_own_page_and_the_promise_floor, b"ab", mutants.SKIPS_KEYS_BELOW_PROMISE_FLOOR, b"ac"),
     (resend_through_a_node_that_has_only_the_floor, None, mutants.IGNORES_TIME_FLOOR, b"once"),
     (retry_by_an_origin_that_is_no_replica, None, mutants.RENEWS_EVERY_EXPOSURE, b"once"),
     (resend_a_take_over_of_two_keys, b"abcd", mutants.MISALIGNS_BASES, b"acd"),
