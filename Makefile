@@ -52,12 +52,14 @@ NEWEST_PYTHON ?= python$(NEWEST_VERSION)
 
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
+SPEC_VENV ?= .build/spec
+SPEC_INSTALLED := $(SPEC_VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
 	record-times test-newest has-newest-python has-release-tools \
-	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes soak clean
+	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -80,6 +82,7 @@ help:
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
 	@echo "make fuzz          fuzz each parser for ten minutes"
 	@echo "make sim           run 2,000 simulations with faults, and 1,000 with changes of members too, on all cores"
+	@echo "make spec          check the specification: prove its models with Ivy, and run their counterexamples"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
 	@echo "make soak          run a cluster under load and faults for 30 minutes; report memory, descriptors and disk"
 	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"
@@ -138,6 +141,7 @@ $(ESLINT): tests/eslint/package-lock.json
 
 types: $(INSTALLED)
 	$(BIN)/mypy
+	MYPYPATH=spec $(BIN)/mypy --package tools
 
 # tests/harness/tiers.py assigns the tiers. TESTS=PATH narrows each of these targets.
 pytest: bytecode
@@ -201,6 +205,29 @@ sim: $(RUNTIME)
 	set -ex; \
 	$$bin/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
 	$$bin/paxoskv simulate --mode $(MODE) --moves --seeds 0:1000
+
+# Ivy's only wheel is tagged for Python 3.10 on x86-64 Linux, because of native programs that the checks do not use.
+# Its first import generates parser tables, which parallel workers must not do at the same time.
+$(SPEC_INSTALLED): spec/requirements.txt spec/requirements-ivy.txt
+	@$(call PREPARE_VENV,$(PYTHON),$(SPEC_VENV))
+	@echo "installing Ivy and Z3 into $(SPEC_VENV) ..."
+	@$(SPEC_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --requirement spec/requirements.txt
+	@$(SPEC_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --requirement spec/requirements-ivy.txt \
+		--no-deps --only-binary :all: --python-version 3.10 --platform manylinux1_x86_64 --upgrade \
+		--target "$$($(SPEC_VENV)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')"
+	@$(SPEC_VENV)/bin/python -W ignore -c 'import ivy.ivy_check'
+	@touch $@
+
+# spec/checked.sha256 records the files that last passed all checks. TESTS=ARGUMENTS runs only some, and records nothing.
+SPEC_DIGESTS = find spec -type f ! -path '*/.*' ! -name '*.pyc' ! -name checked.sha256 | LC_ALL=C sort | xargs sha256sum
+spec: $(SPEC_INSTALLED)
+	@digests=$$($(SPEC_DIGESTS)); \
+	$(SPEC_VENV)/bin/python -P -m pytest --numprocesses auto --maxprocesses 4 $(or $(TESTS),spec) \
+	$(if $(TESTS),,&& echo "$$digests" >spec/checked.sha256)
+
+spec-if-changed:
+	@if $(SPEC_DIGESTS) | cmp -s - spec/checked.sha256; then echo "spec/ has not changed since it was last checked"; \
+	else $(MAKE) --no-print-directory spec; fi
 
 verify: $(RUNTIME)
 	$(BIN)/paxoskv verify --mode $(MODE) --duration 60
@@ -291,4 +318,4 @@ clean:
 	@for each in $(wildcard $(VENV) $(COMPILED_VENV)); do \
 		if $(call IS_OWN,$$each); then rm -rf $$each; else echo "keeping $$each, which may be your own; to remove it: rm -r $$each"; fi; \
 	done
-	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/unoptimised .build/python3.* build dist site *.egg-info
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/unoptimised .build/spec .build/python3.* build dist site *.egg-info

@@ -103,6 +103,7 @@ def list_stages(files):
         make("test-docs", files),  # The site has a page for every file that the manual links to.
         make("test-lowest", under(*_PACKAGE, "tests/lowest_versions.py")),
         make("test-newest", files),
+        make("spec", [name for name in under("spec/", "Makefile") if name != "spec/checked.sha256"]),
     ]
     for index, folder in enumerate(_FOLDERS):
         others = tuple(each for each in _FOLDERS[:index] if each.startswith(folder))

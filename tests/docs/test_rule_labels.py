@@ -2,16 +2,25 @@
 
 The manual defines a label in bold and in parentheses, or as the first cell of a table row. A module defines one by
 starting a line of its docstring with the label in parentheses. Any other mention is a citation.
+
+The labels in the specification's models are citations too. Each must also be the rule of a mutant, so that the same
+rule is removed from the model and from the engine.
 """
 
+import ast
 import re
 from collections import defaultdict
 from pathlib import Path
 
+import pytest
 from harness.manual import REPOSITORY
 
 LABEL = r"[A-Z][0-9]{1,2}"
 CITING_FILES = ("paxoskv/**/*.py", "tests/**/*.py", "tests/scenarios/**/*.txt", "tests/raft/**/*.txt", "docs/**/*.md")
+CITING_FILES += ("spec/*.ivy",)
+MODELS = sorted(REPOSITORY.glob("spec/*.ivy"))
+# By function, the position of the argument that names a mutant's rule.
+RULE_ARGUMENT = {"Mutant": 1, "MethodMutant": 1, "catches": 0}
 
 
 def read_files(*patterns: str) -> dict[Path, str]:
@@ -54,3 +63,25 @@ def test_each_cited_label_is_defined():
     assert citations
     defined = find_definitions()
     assert {(label, path) for label, path in citations if label not in defined} == set()
+
+
+@pytest.fixture(scope="module")
+def rules_with_mutants():
+    """The rules that the mutants of the Paxos engine and of transactions break. The reference's do not count."""
+    rules = set()
+    for path, text in read_files("tests/harness/mutants.py", "tests/paxos/**/*.py", "tests/sim/**/*.py").items():
+        if "reference" in path.name or not re.search(r"Mutant\(|catches\(", text):
+            continue
+        for call in [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)]:
+            index = RULE_ARGUMENT.get(ast.unparse(call.func).rpartition(".")[2])
+            if index is not None and isinstance(call.args[index], ast.Constant):
+                rules.add(call.args[index].value)
+    return rules
+
+
+@pytest.mark.parametrize("model", MODELS, ids=lambda path: path.name)
+def test_each_label_of_a_model_names_a_rule_of_the_manual_and_a_mutant(model, rules_with_mutants):
+    rules = set(re.findall(r"^ *[^\s#].*# \[(\S+) .*\]$", model.read_text(), re.M))
+    assert rules
+    assert rules - {label for label, [path] in find_definitions().items() if path.suffix == ".md"} == set()
+    assert rules - rules_with_mutants == set()

@@ -12,11 +12,13 @@ from harness.mutants import (
     MethodMutant,
     planted,
 )
+from harness.rules import Rules
 
 from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, GET, OK, PUT, Operation
 from paxoskv.paxos.messages import GcRequest, Proposals, SyncPage, SyncRequest
+from paxoskv.paxos.recovery import FLOOR_KEY
 
 ABC = (1, 2, 3)
 
@@ -172,3 +174,44 @@ def test_a_staying_replica_disputes_a_vote_that_is_uncommitted_when_it_reads_its
 def test_the_schedule_loses_a_write_with_its_mutant(mutant: MethodMutant, schedule: Callable[[], None]) -> None:
     with planted(mutant), pytest.raises(AssertionError, match="lost write"):
         schedule()
+
+
+rules = Rules()
+_SLICE = "paxos.recovery:Recovery.checkpoint_slice"
+_RECORDS = "blobs = self._records"
+
+
+def cluster_with_a_high_tombstone() -> MovingCluster:
+    cluster = MovingCluster(capacity=Capacity(tombstones=1))
+    cluster.put((2, 1, 3), b"", b"deleted")
+    cluster.call((3, 1, 2), DELETE, key=b"deleted")
+    return cluster
+
+
+def write_below_the_coming_floor(cluster: MovingCluster) -> None:
+    cluster.put((1, 2), b"new")
+    cluster.collect(ABC, b"deleted", drop=Proposals)
+    assert cluster.engine(2).acceptor.floor > cluster.record(2).accepted
+
+
+@rules.catches("C1", "floor saved first", _SLICE, _RECORDS, "blobs = [] if self._due != self._saved else self._records")
+def test_a_vote_survives_a_crash_right_after_a_checkpoint_has_saved_a_higher_floor() -> None:
+    cluster = cluster_with_a_high_tombstone()
+    write_below_the_coming_floor(cluster)
+    while FLOOR_KEY not in cluster.nodes[2].disk.records:
+        cluster.step_checkpoint(2)
+    assert_write_survives(cluster, KEY)
+
+
+@rules.catches(
+    "B12", "latest floor saved", _SLICE, _RECORDS, "self._due = self._acceptor.floor.to_bytes(8); " + _RECORDS
+)
+def test_a_vote_survives_a_floor_that_rises_during_a_checkpoint() -> None:
+    cluster = cluster_with_a_high_tombstone()
+    cluster.step_checkpoint(2)
+    write_below_the_coming_floor(cluster)
+    cluster.checkpoint(2)
+    assert_write_survives(cluster, KEY)
+
+
+test_mutant = rules.mutant_test()

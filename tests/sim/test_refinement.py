@@ -116,7 +116,7 @@ COLLECTION_MUTANTS = {
     Mutant("confirmed before its commit", "D1", ACCEPTOR + "_is_collectable", "<= self.store.durable", ">= 0"): (
         "confirms the tombstone"
     ),
-    Mutant("confirmed without a floor", "section 6", ACCEPTOR + "lacking", "durable) < version", "durable) < 0"): (
+    Mutant("confirmed without a floor", "F2", ACCEPTOR + "lacking", "durable) < version", "durable) < 0"): (
         "confirms the tombstone"
     ),
     mutants.RENEWS_EVERY_EXPOSURE: "(P7)",

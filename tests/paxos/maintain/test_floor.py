@@ -7,6 +7,7 @@ import random
 
 import pytest
 from harness.cluster import Cluster
+from harness.mutants import Mutant, planted
 
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
@@ -450,4 +451,32 @@ def test_a_read_respects_the_local_floor_when_the_local_disk_answers_last() -> N
     engine.receive(2, [Versions(reads.number, (version(3, 2, 1),), 0)], 1.0)
     engine.acceptor.raise_floor(FLOOR)
     engine.loaded({KEY: None}, 1.0)
-    assert proposals(engine.take_effects().sends[2]).prepare_keys == (KEY,)
+    sent = engine.take_effects().sends[2]
+    assert [message.prepare_keys for message in sent if isinstance(message, Proposals)] == [(KEY,)]
+
+
+MUTANTS = {
+    Mutant(
+        "no horizon", "F5", "paxoskv.paxos.propose.key_state:KeyState.add_promise", "floor > self.floor", "False"
+    ): lambda engine: test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(engine),
+    Mutant(
+        "ballot below its horizon",
+        "F5",
+        "paxoskv.paxos.propose.proposer:Proposer.on_prepared",
+        ">= state.ballot",
+        "< 0",
+    ): lambda engine: test_a_new_register_needs_a_ballot_above_all_promised_floors(engine, FLOOR),
+    Mutant(
+        "horizon ignored", "B6", "paxoskv.paxos.propose.evaluate:Draft.apply", "if tail.horizon and", "if False and"
+    ): lambda engine: test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(engine),
+    Mutant(
+        "read below a floor", "Q3", "paxoskv.paxos.read.repair:ReadRepair.begin", "highest <= batch.floor", "False"
+    ): lambda _: test_a_read_respects_the_local_floor_when_the_local_disk_answers_last(),
+}
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("mutant", MUTANTS, ids=str)
+def test_mutant(engine: PaxosEngine, mutant: Mutant) -> None:
+    with planted(mutant), pytest.raises(AssertionError):
+        MUTANTS[mutant](engine)

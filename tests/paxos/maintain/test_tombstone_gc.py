@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from harness.cluster import Cluster, Packet
+from harness.mutants import Mutant, planted
 
 from paxoskv.core import operations
 from paxoskv.core.cluster.map import ClusterMap
@@ -191,6 +192,24 @@ def test_replay_drops_a_stale_record_that_it_recreated() -> None:
     acceptor.accept([KEY], [version(4, 2, 1)], [encoded_register(b"new")])
     acceptor.replay_forget([KEY], [TOMBSTONE_VERSION])
     assert record_of(acceptor).accepted == version(4, 2, 1)
+
+
+_ACCEPTOR = "paxoskv.paxos.acceptor:Acceptor."
+MUTANTS = {
+    Mutant(
+        "a promise does not keep a floor from confirming", "F2", _ACCEPTOR + "lacking", "record.promised", "False"
+    ): (test_a_replica_with_an_older_value_does_not_confirm_despite_its_floor),
+    Mutant("a later promise is dropped", "F3", _ACCEPTOR + "_is_collectable", "promised ==", "promised >="): (
+        lambda acceptor: test_a_tombstone_with_later_activity_is_kept(acceptor, _promise)
+    ),
+}
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("mutant", MUTANTS, ids=str)
+def test_mutant(acceptor: Acceptor, mutant: Mutant) -> None:
+    with planted(mutant), pytest.raises(AssertionError):
+        MUTANTS[mutant](acceptor)
 
 
 # The cluster.

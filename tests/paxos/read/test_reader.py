@@ -4,6 +4,8 @@ import random
 
 import pytest
 from harness.cluster import Cluster
+from harness.moves import MovingCluster
+from harness.rules import Rules
 
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
@@ -148,3 +150,17 @@ def test_a_read_does_not_wait_for_a_disconnected_source_even_if_it_was_slow(engi
     engine.peer_lost(2, 0.35)
     engine.tick(0.36)
     assert [message.keys for message in engine.take_effects().sends[3] if isinstance(message, Reads)] == [(b"k",)]
+
+
+rules = Rules()
+
+
+@rules.catches("Q1", "lowest version", "paxos.read.repair:ReadRepair.begin", "max(column)", "min(column)")
+def test_a_read_through_a_replica_that_has_missed_a_write_returns_that_write() -> None:
+    cluster = MovingCluster()
+    cluster.put((1, 2, 3), b"old")
+    cluster.put((1, 2), b"new")
+    assert cluster.get((3, 2)) == b"new"
+
+
+test_mutant = rules.mutant_test()

@@ -1,0 +1,1 @@
+"""Runs `ivy_check` on the models."""

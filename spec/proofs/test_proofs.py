@@ -1,0 +1,50 @@
+"""Ivy proves each model, and rejects each of the faults that release 0.5.0 had."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+from tools.labels import MODELS, SPEC, text_without
+
+
+def ivy_check(path, *options):
+    """Return the output. A fixed hash seed makes Ivy build the same formulas each time."""
+    command = [sys.executable, "-O", "-W", "ignore", SPEC / "tools/ivy_check.py", *options, path.name]
+    environment = {**os.environ, "PYTHONHASHSEED": "0"}
+    result = subprocess.run(command, cwd=path.parent, env=environment, capture_output=True, text=True, check=False)
+    return result.stdout + result.stderr
+
+
+def failures(output):
+    """Return each obligation that has not passed, after the action that it belongs to."""
+    found, action = [], "the initial state"
+    for line in map(str.strip, output.splitlines()):
+        if match := re.fullmatch(r"\(internal\) (\w+)|in action (\w+) when .*", line):
+            action = match[1] or match[2]
+        elif "FAIL" in line or "error" in line.lower():
+            found.append(f"{action}: {line}")
+    return found
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_ivy_proves(model):
+    output = ivy_check(SPEC / model)
+    assert output.split()[-1:] == ["OK"], "\n".join(failures(output)) or output[-2000:]
+
+
+@pytest.mark.parametrize(
+    ("model", "label", "action"),
+    [
+        ("journal.ivy", "D3 a refused Accept is not journaled", "accept"),
+        ("journal.ivy", "C2 a purged record is kept", "save_record"),
+        ("register.ivy", "P7 a forwarded write keeps its first ballot", "forward"),
+        ("move.ivy", "M5 a skipped key had the promise floor", "install"),
+        # No release has lacked this rule, but each model should be seen to fail.
+        ("transactions.ivy", "X1 a lock refuses writes", "write"),
+    ],
+)
+def test_ivy_rejects_a_model_without(model, label, action, tmp_path):
+    (tmp_path / model).write_text(text_without(model, label))
+    assert "FAIL" in ivy_check(tmp_path / model, f"action={action}")

@@ -1,0 +1,466 @@
+"""Runs of move.ivy.
+
+Placements and quorums are tuples of nodes. Versions are written as in test_register.py: 21 is step 1 of ballot 2.
+"""
+
+from typing import NamedTuple
+
+from tools.runs import Runs, World
+
+
+class Attempt(NamedTuple):
+    ballot: int
+    sender: int = 1
+    is_take_over: bool = False
+
+
+def make_world(source, c=99, nodes=5):
+    types = {"node": range(1, nodes + 1), "quorum": [source], "placement": [source], "ballot": range(6)}
+    types |= {"version": [0, c], "attempt": [B1], "sync": [0]}
+    constants = {
+        "member": lambda node, quorum: node in quorum,
+        "lists": lambda placement, node: node in placement,
+        "is_majority": lambda quorum, placement: set(quorum) <= set(placement) and 2 * len(quorum) > len(placement),
+        "is_small": lambda placement: len(placement) <= 3,
+        "bal": lambda version: version // 10,
+        "ballot_of": lambda attempt: attempt.ballot,
+        "sender": lambda attempt: attempt.sender,
+        "is_take_over": lambda attempt: attempt.is_take_over,
+    }
+    return World(types, {**constants, "c": c, "source": source, "top0_q": source})
+
+
+B1, B2, B3, B4 = map(Attempt, range(1, 5))
+ONE, TWO, THREE, FIVE = (1,), (2,), (1, 2, 3), (1, 2, 3, 4, 5)
+KEEPS, DELETES = False, True
+COMPARES, SKIPS = True, False
+runs = Runs("move.ivy", make_world)
+
+
+def own(run, attempt, quorum, new_quorum=None):
+    new_quorum = new_quorum or quorum
+    for node in sorted({*quorum, *new_quorum}):
+        run.prepare(node, attempt)
+    run.finish_phase_1(attempt, quorum, new_quorum, 10 * attempt.ballot)
+
+
+def accept(run, nodes, version):
+    for node in nodes:
+        run.accept(node, version)
+
+
+def write(run, attempt, version, nodes, deletes=KEEPS):
+    run.change(attempt, version, deletes)
+    accept(run, nodes, version)
+
+
+def first_write(run, quorum, nodes=None):
+    own(run, B1, quorum)
+    write(run, B1, 11, nodes or quorum)
+
+
+def take_over(run, ballot, sender, peer):
+    attempt = Attempt(ballot, sender, is_take_over=True)
+    run.reserve(sender, ballot)
+    run.send_take_over(attempt, 0)
+    run.grant_take_over(peer, attempt, tuple(sorted((sender, peer))), 10 * ballot)
+
+
+def read_pages(run, sources):
+    for node in sources:
+        run.read_page(0, node)
+
+
+def install(run, nodes, sources, compares=COMPARES):
+    for node in nodes:
+        run.install(node, 0, sources, compares)
+
+
+def sync(run, nodes, sources):
+    read_pages(run, sources)
+    install(run, nodes, sources)
+
+
+def move(run, placement, sources, synced=None):
+    run.begin_joint(placement)
+    sync(run, synced or placement, sources)
+    run.finish_move(synced or placement)
+
+
+def collect(run, nodes, tombstone):
+    for node in nodes:
+        run.confirm(node, tombstone)
+    run.agree(tombstone)
+    for node in nodes:
+        run.drop(node)
+
+
+def collected_key(run, is_chosen=False):
+    """Node 1 is the only replica. The value 11 is deleted by 21, which is then collected."""
+    first_write(run, ONE)
+    own(run, B2, ONE)
+    write(run, B2, 21, ONE, DELETES)
+    if is_chosen:
+        run.choose(ONE, ONE)
+    collect(run, ONE, 21)
+
+
+def lower_ballot_is_chosen_and_then_overwritten(run, quorum, later_quorum):
+    """`later_quorum` has a node with an unchosen vote of ballot 3, which `quorum` knows nothing about."""
+    own(run, B2, quorum)
+    write(run, B2, 21, quorum)
+    run.choose(quorum, quorum)
+    own(run, B4, later_quorum)
+    accept(run, later_quorum, 40)
+
+
+# Joint quorums.
+
+
+@runs.without("M4 phase 1 has a majority of the old replicas", violates="one_history", source=ONE, c=11)
+def test_the_new_replicas_alone_give_ownership(run):
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    run.begin_joint(TWO)
+    own(run, B2, TWO)
+    accept(run, (1, 2), 20)
+
+
+@runs.without("M4 phase 1 has a majority of the new replicas", violates="one_history", source=ONE, c=21)
+def test_the_old_replicas_alone_give_ownership(run):
+    run.begin_joint((2, 3, 4))
+    sync(run, (2, 3), ONE)
+    own(run, B3, ONE)
+    run.accept(4, 30)
+    run.finish_move((2, 3))
+    lower_ballot_is_chosen_and_then_overwritten(run, (2, 3), (3, 4))
+
+
+@runs.without("P1 a moving key is not taken over", violates="one_history", source=(1, 2), c=21)
+def test_a_take_over_bypasses_the_new_replicas(run):
+    run.begin_joint((3, 4, 5))
+    sync(run, (3, 4), (1, 2))
+    take_over(run, 3, sender=1, peer=2)
+    run.accept(5, 30)
+    run.finish_move((3, 4))
+    lower_ballot_is_chosen_and_then_overwritten(run, (3, 4), (4, 5))
+
+
+@runs.without("M4 phase 2 has a majority of the old replicas", violates="one_history", source=ONE, c=11)
+def test_an_abort_loses_a_write_that_only_the_new_replicas_have(run):
+    run.begin_joint(TWO)
+    own(run, B1, ONE, TWO)
+    write(run, B1, 11, TWO)
+    run.choose(TWO, TWO)
+    run.abort_move()
+
+
+@runs.without("M4 phase 2 has a majority of the new replicas", violates="one_history", source=ONE, c=11)
+def test_a_move_loses_a_write_that_follows_the_sync(run):
+    run.begin_joint(TWO)
+    sync(run, TWO, ONE)
+    own(run, B1, ONE, TWO)
+    write(run, B1, 11, ONE)
+    run.choose(ONE, ONE)
+    run.finish_move(TWO)
+
+
+# Maps.
+
+
+@runs.without("M6 a majority of the new replicas has synced", violates="one_history", source=ONE, c=11)
+def test_a_move_finishes_when_one_of_three_has_synced(run):
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    move(run, (2, 3, 4), ONE, synced=TWO)
+    own(run, B2, (3, 4))
+    accept(run, (3, 4), 20)
+
+
+@runs.without("M16 the final map never follows a staged one", violates="one_history", source=ONE, c=11)
+def test_a_staged_move_finishes_without_a_sync(run):
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    run.stage_move(TWO)
+    run.finish_move(TWO)
+
+
+@runs.without("M2 a request of an earlier epoch is ignored", violates="one_history", source=ONE, c=12)
+def test_a_late_accept_gives_a_new_replica_a_deleted_value(run):
+    first_write(run, ONE)
+    write(run, B1, 12, ONE, DELETES)
+    run.choose(ONE, ONE)
+    collect(run, ONE, 12)
+    run.begin_joint(TWO)
+    run.accept(2, 11)
+    own(run, B2, ONE, TWO)
+    accept(run, (1, 2), 20)
+
+
+@runs.without("M3 promises of an earlier epoch do not count", violates="one_history", source=THREE, c=11)
+def test_a_promise_counts_although_it_has_been_purged(run):
+    run.prepare(1, B2)
+    move(run, (4,), sources=(2, 3))
+    first_write(run, (4,))
+    run.choose((4,), (4,))
+    move(run, THREE, sources=(4,), synced=(1, 2))
+    run.prepare(3, B2)
+    run.finish_phase_1(B2, (1, 3), (1, 3), 20)
+    accept(run, (1, 3), 20)
+
+
+@runs.without("M3 pages of an earlier epoch do not count", violates="one_history", source=ONE, c=11)
+def test_a_page_of_an_aborted_move_is_used_in_the_next(run):
+    run.begin_joint(TWO)
+    read_pages(run, ONE)
+    run.abort_move()
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    run.begin_joint(TWO)
+    install(run, TWO, ONE)
+    run.finish_move(TWO)
+
+
+@runs.without("M3 only an idle owner that is a replica goes on", violates="one_history", source=ONE, c=21)
+def test_an_old_owner_continues_from_a_deleted_value(run):
+    """The Prepare gives node 2 a record, so the floor that it copies afterwards does not refuse the step."""
+    collected_key(run, is_chosen=True)
+    run.begin_joint(TWO)
+    run.prepare(2, B1)
+    sync(run, TWO, ONE)
+    run.finish_move(TWO)
+    write(run, B1, 12, TWO)
+    own(run, B3, TWO)
+    run.accept(2, 30)
+
+
+@runs.without("F5 a new ballot is above its horizon", violates="one_register_per_version", source=ONE)
+def test_a_version_repeats_because_a_record_hides_the_floor(run):
+    collected_key(run)
+    run.begin_joint(TWO)
+    run.prepare(2, B1)
+    sync(run, TWO, ONE)
+    run.finish_move(TWO)
+    own(run, Attempt(2, sender=2), TWO)
+
+
+@runs.without("M8 a node purges the slots that it has left", violates="one_history", source=ONE, c=21)
+def test_a_slot_returns_to_a_node_that_has_kept_a_deleted_value(run):
+    first_write(run, ONE)
+    move(run, TWO, sources=ONE)
+    own(run, B2, TWO)
+    write(run, B2, 21, TWO, DELETES)
+    run.choose(TWO, TWO)
+    collect(run, TWO, 21)
+    run.begin_joint(ONE)
+    own(run, B3, TWO, ONE)
+    accept(run, (1, 2), 30)
+
+
+@runs.without("M7 a moving key is not collected", violates="one_history", source=ONE, c=12)
+def test_a_page_in_flight_restores_a_deleted_value(run):
+    first_write(run, ONE)
+    run.begin_joint(TWO)
+    read_pages(run, ONE)
+    write(run, B1, 12, (1, 2), DELETES)
+    run.choose(ONE, TWO)
+    collect(run, (1, 2), 12)
+    install(run, TWO, ONE)
+    run.finish_move(TWO)
+
+
+# The sync.
+
+
+@runs.without("M5 the sources are a majority", violates="one_history", source=THREE, c=11)
+def test_the_only_source_has_missed_a_write(run):
+    first_write(run, (1, 2))
+    run.choose((1, 2), (1, 2))
+    move(run, (4,), sources=(3,))
+
+
+@runs.without("M5 sources that disagree are a dispute", violates="one_history", source=THREE, c=11)
+def test_a_write_that_only_one_source_has_is_left_behind(run):
+    first_write(run, (1, 2))
+    run.choose((1, 2), (1, 2))
+    move(run, (4,), sources=(2, 3))
+
+
+@runs.without("M5 a dispute needs a new write, not a read", violates="one_history", source=THREE, c=12)
+def test_a_dispute_is_settled_by_an_earlier_step(run):
+    first_write(run, (1, 2), THREE)
+    write(run, B1, 12, (1, 2))
+    run.choose((1, 2), (1, 2))
+    run.begin_joint((4,))
+    sync(run, (4,), (2, 3))
+    run.write_back(3)
+    run.accept(4, 11)
+    run.settle(11, (2, 3), (4,))
+    run.finish_move((4,))
+
+
+@runs.without("M5 the promise is copied", violates="one_history", source=THREE, c=21)
+def test_new_replicas_break_a_promise_of_the_old(run):
+    own(run, B3, (2, 3))
+    run.accept(3, 30)
+    move(run, (3, 4, 5), sources=(1, 2), synced=(4, 5))
+    lower_ballot_is_chosen_and_then_overwritten(run, (4, 5), (3, 4))
+
+
+@runs.without("M5 the floor is copied", violates="one_register_per_version", source=ONE)
+def test_a_version_repeats_on_the_new_replicas(run):
+    collected_key(run)
+    move(run, TWO, sources=ONE)
+    own(run, Attempt(2, sender=2), TWO)
+
+
+def move_with_a_lost_promise(run):
+    take_over(run, 3, sender=1, peer=3)
+    run.restart(1)
+    move(run, (3, 4, 5), sources=(1, 2), synced=(4, 5))
+
+
+@runs.without("M5 the promise floor is copied", violates="one_history", source=THREE, c=21)
+def test_new_replicas_break_a_promise_that_a_crash_has_lost(run):
+    move_with_a_lost_promise(run)
+    lower_ballot_is_chosen_and_then_overwritten(run, (4, 5), (3, 4))
+
+
+@runs.without("M5 the copied promise floor survives a restart", violates="one_history", source=THREE, c=21)
+def test_new_replicas_forget_the_promise_floor(run):
+    move_with_a_lost_promise(run)
+    run.restart(4)
+    run.restart(5)
+    lower_ballot_is_chosen_and_then_overwritten(run, (4, 5), (3, 4))
+
+
+def superseded_step_is_read_and_then_overwritten(run, holders, later_quorum):
+    run.finish_move(holders)
+    run.choose(holders, holders)
+    own(run, B4, later_quorum)
+    accept(run, later_quorum, 40)
+
+
+@runs.without("M5 a later own vote is a dispute", violates="one_history", source=FIVE, c=11, nodes=7)
+def test_a_repair_reaches_the_new_replicas_before_the_promise_that_forbids_it(run):
+    first_write(run, THREE, ONE)
+    own(run, B3, (3, 4, 5))
+    run.accept(5, 30)
+    run.begin_joint((5, 6, 7))
+    run.write_back(1)
+    accept(run, (6, 7), 11)
+    sync(run, (6, 7), sources=(2, 3, 4))
+    superseded_step_is_read_and_then_overwritten(run, (6, 7), (5, 6))
+
+
+@runs.without("M5 a skipped key had the promise", violates="one_history", source=FIVE, c=12)
+def test_staying_replicas_vote_between_their_own_page_and_the_promise(run):
+    first_write(run, THREE, FIVE)
+    own(run, B3, (3, 4, 5))
+    run.accept(5, 30)
+    run.begin_joint((1, 2, 5))
+    read_pages(run, THREE)
+    write(run, B1, 12, (1, 2))
+    install(run, (1, 2), THREE, SKIPS)
+    superseded_step_is_read_and_then_overwritten(run, (1, 2), (2, 5))
+
+
+@runs.without("M5 a skipped key had the promise floor", violates="one_history", source=THREE, c=12, nodes=7)
+def test_staying_replicas_vote_between_their_own_page_and_the_promise_floor(run):
+    """Release 0.5.0 had this fault. It needs two replicas that lack both the take-over and its promise floor.
+
+    Three replicas have only one such, so the key first moves to seven, of which three do not sync.
+    """
+    first_write(run, (1, 2), THREE)
+    take_over(run, 3, sender=2, peer=3)
+    run.restart(2)
+    move(run, (1, 2, 3, 4, 5, 6, 7), sources=(1, 2), synced=(2, 5, 6, 7))
+    run.write_back(1)
+    run.accept(4, 11)
+    run.begin_joint((1, 3, 4))
+    read_pages(run, (1, 2, 4, 5))
+    write(run, B1, 12, (1, 4))
+    install(run, (1, 4), (1, 2, 4, 5), SKIPS)
+    superseded_step_is_read_and_then_overwritten(run, (1, 4), (3, 4))
+
+
+# With all rules in place.
+
+
+@runs.reaches(source=THREE, c=11)
+def test_a_staged_move_is_aborted_and_another_settles_a_dispute(run):
+    first_write(run, (1, 2))
+    run.choose((1, 2), (1, 2))
+    run.stage_move((3, 4, 5))
+    run.abort_move()
+    run.stage_move((3, 4, 5))
+    run.begin_joint((3, 4, 5))
+    sync(run, (4, 5), sources=(2, 3))
+    own(run, B2, (2, 3), (4, 5))
+    accept(run, (2, 3, 4, 5), 20)
+    run.settle(20, (2, 3), (4, 5))
+    run.finish_move((4, 5))
+    own(run, B3, (3, 4))
+
+
+@runs.reaches(source=THREE, c=12)
+def test_a_step_that_a_take_over_has_superseded_survives_a_move_and_is_disputed(run):
+    first_write(run, (1, 2), THREE)
+    write(run, B1, 12, ONE)
+    take_over(run, 3, sender=2, peer=3)
+    run.restart(2)
+    run.commit_promise(2)
+    run.begin_joint((1, 3, 4))
+    run.write_back(1)
+    run.accept(4, 12)
+    sync(run, (4,), sources=(2, 3))
+    run.abort_move()
+
+
+@runs.reaches(source=THREE, c=11)
+def test_a_sync_copies_a_version_that_nobody_has_seen_chosen_and_skips_what_it_has(run):
+    first_write(run, (1, 2))
+    run.restart(1)
+    run.reserve(2, 1)
+    run.restart(2)
+    run.begin_joint((2, 4))
+    read_pages(run, (1, 2))
+    install(run, (2,), (1, 2), SKIPS)
+    install(run, (4,), (1, 2))
+    run.finish_move((2, 4))
+    run.choose((2, 4), (2, 4))
+
+
+@runs.reaches(source=ONE, c=21)
+def test_a_key_is_collected_moved_without_a_record_and_written_again(run):
+    collected_key(run, is_chosen=True)
+    run.collect_other_key(1, 21)
+    run.begin_joint(TWO)
+    own(run, B3, ONE, TWO)
+    run.abort_move()
+    run.begin_joint(TWO)
+    read_pages(run, ONE)
+    install(run, TWO, ONE)
+    run.finish_move(TWO)
+    own(run, B4, TWO)
+
+
+@runs.reaches(source=ONE, c=11)
+def test_a_new_replica_skips_a_key_that_no_source_has_and_a_later_vote_is_disputed(run):
+    run.begin_joint((2, 3))
+    read_pages(run, ONE)
+    own(run, B1, ONE, (2, 3))
+    write(run, B1, 11, (2, 3))
+    install(run, (2,), ONE, SKIPS)
+    install(run, (3,), ONE)
+    run.accept(1, 11)
+    run.settle(11, ONE, (2, 3))
+    run.finish_move((2, 3))
+
+
+def test_every_rule_has_a_counterexample_or_a_reason():
+    runs.check_labels()
+
+
+def test_the_runs_execute_every_statement():
+    runs.check_coverage()

@@ -1,0 +1,1 @@
+"""Helpers of `make spec`. The proofs depend on none of them."""
