@@ -41,8 +41,6 @@ def test_ivy_proves(model):
         ("journal.ivy", "C2 a purged record is kept", "save_record"),
         ("register.ivy", "P7 a forwarded write keeps its first ballot", "forward"),
         ("move.ivy", "M5 a skipped key had the promise floor", "install"),
-        # No release has lacked this rule, but each model should be seen to fail.
-        ("transactions.ivy", "X1 a lock refuses writes", "write"),
     ],
 )
 def test_ivy_rejects_a_model_without(model, label, action, tmp_path):

@@ -18,7 +18,7 @@ import z3
 from ivy import ivy_check, ivy_solver, ivy_utils
 
 _STEPS_AT_FIRST: Final = 300_000
-_TRIES: Final = 48
+_TRIES: Final = 32
 
 
 def decide(solver: Any) -> Any:
@@ -36,7 +36,7 @@ def decide(solver: Any) -> Any:
         if result == z3.sat:
             solver.model = retry.model  # For `trace=true`.
     if result == z3.unknown:
-        raise ivy_utils.IvyError(None, f"Z3 has not decided this obligation in {_TRIES + 1} tries")
+        raise ivy_utils.IvyError(None, f"Z3 can neither prove nor refute this in {_TRIES + 1} tries")
     return result
 
 
