@@ -46,3 +46,9 @@ def test_ivy_proves(model):
 def test_ivy_rejects_a_model_without(model, label, action, tmp_path):
     (tmp_path / model).write_text(text_without(model, label))
     assert "FAIL" in ivy_check(tmp_path / model, f"action={action}")
+
+
+def test_a_trace_shows_the_step_that_breaks_an_invariant(tmp_path):
+    (tmp_path / "register.ivy").write_text(text_without("register.ivy", "F4 a drop raises the floor"))
+    output = ivy_check(tmp_path / "register.ivy", "action=drop", "trace=true")
+    assert "call drop" in output.partition("FAIL")[2], output[-2000:]

@@ -55,6 +55,8 @@ EXEMPT = [
     ("docs/internals/locks.md", "--Ask-->", "a diagram"),
     ("docs/internals/sharding.md", "-> stable(new)", "a diagram"),
     ("docs/internals/sharding.md", "staged(old)", "a diagram"),
+    ("docs/internals/specification.md", "make spec", "installs from the network; a stage of the release"),
+    ("docs/internals/specification.md", "trace=true", "needs Ivy; spec/proofs runs the same options"),
     ("docs/internals/watch.md", "--Hints-->", "a diagram"),
 ]
 

@@ -59,6 +59,7 @@ def test_each_cited_label_is_defined():
         for label in re.findall(rf"\b{LABEL}\b", text)
         # The transaction checker has its own names: G for Adya's anomalies, and T for transactions.
         if not (label[0] in "GT" and re.search("(check|verify).*transaction|transaction_check", str(path)))
+        and not (label[0] == "Z" and "spec" in str(path))  # The solver.
     }
     assert citations
     defined = find_definitions()
