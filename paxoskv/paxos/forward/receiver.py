@@ -49,7 +49,7 @@ class ForwardReceiver:
             state = states.get(item.key)
             if state is None and (record := resident.get(item.key)) is not None and self._context.is_local(item.key):
                 is_owned = record.owned and ballots.ballot_of(record.accepted) == record.promised == item.ballot
-                if is_owned or record.fast_write is not None:
+                if (is_owned and self._context.serving) or record.fast_write is not None:
                     state = self._host.open(item.key, record)
             if state is None:
                 self._refuse(sender, item.number, item.key, item.ballot)

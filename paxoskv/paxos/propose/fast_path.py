@@ -85,10 +85,12 @@ class FastPath:
         last_step = ballots.STEP_MAX - _STEPS_OF_ONE
         owned: list[Record] = []
         others: list[Record] = []
-        promise_floor = self._context.promise_floor
+        promise_floor, is_serving = self._context.promise_floor, self._context.serving
         for record in records:
             if promise_floor and record.promised < promise_floor:
                 record.disown()  # Some replica would refuse another step of this ballot.
+            elif not is_serving:
+                record.disown()  # (M3) `Proposer.open` has the reason.
             (owned if record.owned and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
         if owned:
             self._propose_writes(owned, PARALLEL, 0, 0)

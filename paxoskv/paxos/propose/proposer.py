@@ -233,10 +233,12 @@ class Proposer(Component):
         self.states[key] = state
         if record is not None:
             record.busy = True
-            if record.owned:
+            # (M3) An owner does not go on before its new map is durable. A crash would return this node to the old map,
+            # under which the key could be deleted and collected while a new replica has a vote for the step.
+            if record.owned and self._context.serving:
                 # Every earlier step is chosen and the local record holds the last one.
-                record.disown()
                 state.resume_ownership(record.accepted, record.register)
+            record.disown()
             if record.fast_write is not None:
                 self.fast_path.hand_over(record, state)
         return state

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from paxoskv.core.cluster.map import Member
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import DELETE, GET, INCR, OK, PUT, Operation
+from paxoskv.core.operations import APPEND, DELETE, GET, INCR, OK, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, ballot_of, make_ballot
@@ -145,6 +145,40 @@ def test_a_write_in_doubt_is_resolved_once_by_an_origin_that_has_left():
     assert increment.done
     assert cluster.result(increment).value == 1
     assert cluster.get(BCD) == b"2"
+
+
+@catches("M3", "paxos.propose.fast_path:FastPath.propose", "not is_serving", "False")
+def test_a_step_that_an_idle_owner_sends_before_its_map_is_durable_does_not_outlive_the_key():
+    assert value_after_an_owner_crashes_back_to_its_old_map(writes=1) is None
+
+
+@catches("M3", "paxos.propose.proposer:Proposer.open", " and self._context.serving", "")
+def test_the_same_holds_for_writes_that_share_a_step():
+    assert value_after_an_owner_crashes_back_to_its_old_map(writes=2) is None
+
+
+def value_after_an_owner_crashes_back_to_its_old_map(writes):
+    """The key moves from nodes 4, 5 and 6 to 4, 5 and 7. The other shard has the map's register."""
+    cluster, old = MovingCluster(6, 3, capacity=Capacity(tombstones=1)), (4, 5, 6)
+    joint = cluster.map(1).begin_move(map(Member, (1, 2, 3, 4, 5, 7)), 3)
+    key = key_where(joint, lambda nodes, _: 7 in nodes)
+    cluster.put(old, b"deleted", key)
+    cluster.propose(ABC, joint)
+    cluster.start_members(joint)
+    cluster.run_among((*ABC, 7), 0.05, drop=SyncRequest)
+    cluster.engine(4).offer_map(joint, cluster.now)
+    cluster.submit(4, *[Operation(APPEND, key, b"!") for _ in range(writes)])
+    cluster.deliver(*cluster.of(4, 7, Proposals))
+    cluster.commit(7)
+    cluster.packets.clear()
+    cluster.crash(4)
+    cluster.restart(4)
+    cluster.call(old, DELETE, key=key)
+    cluster.collect(old, key)
+    if not cluster.record(4, key).is_void:
+        raise RuntimeError("the schedule has not collected the key")
+    cluster.finish_move(cluster.up)
+    return cluster.get((7, 4), key)
 
 
 @catches("M3", SYNC + "on_sync_page", "page.epoch == context.epoch and ", "")
