@@ -222,7 +222,7 @@ $(SPEC_INSTALLED): spec/requirements.txt spec/requirements-ivy.txt
 SPEC_DIGESTS = find spec -type f ! -path '*/.*' ! -name '*.pyc' ! -name checked.sha256 | LC_ALL=C sort | xargs sha256sum
 spec: $(SPEC_INSTALLED)
 	@digests=$$($(SPEC_DIGESTS)); \
-	$(SPEC_VENV)/bin/python -P -m pytest --numprocesses auto --maxprocesses 4 $(or $(TESTS),spec) \
+	PYTEST_ADDOPTS= $(SPEC_VENV)/bin/python -P -m pytest --numprocesses auto --maxprocesses 4 $(or $(TESTS),spec) \
 	$(if $(TESTS),,&& echo "$$digests" >spec/checked.sha256)
 
 spec-if-changed:

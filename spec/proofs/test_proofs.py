@@ -32,6 +32,28 @@ def failures(output):
 def test_ivy_proves(model):
     output = ivy_check(SPEC / model)
     assert output.split()[-1:] == ["OK"], "\n".join(failures(output)) or output[-2000:]
+    assert "BOUNDED" not in output
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_the_axioms_do_not_prove_everything(model, tmp_path):
+    """The runs show that the axioms hold for a few numbers, but Ivy reads them for all."""
+    declarations = (SPEC / model).read_text().partition("\nafter init")[0]
+    (tmp_path / model).write_text(declarations + "\ninvariant false\n")
+    assert "FAIL" in ivy_check(tmp_path / model)
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_nothing_is_assumed_among_the_actions_or_in_the_proof(model):
+    actions, _, proof = (SPEC / model).read_text().partition("\nafter init")[2].partition("- Proof\n")
+    declarations = {"relation", "definition", "invariant"}
+    assert set(re.findall(r"^\w+", proof, re.M)) <= declarations
+    assert set(re.findall(r"^\w+", actions, re.M)) <= {*declarations, "export", "action"}
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_each_model_has_runs(model):
+    assert f'Runs("{model}"' in (SPEC / f"runs/test_{model.removesuffix('.ivy')}.py").read_text()
 
 
 @pytest.mark.parametrize(

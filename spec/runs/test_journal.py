@@ -92,6 +92,16 @@ def test_a_replay_makes_a_promise_that_refuses_an_acknowledged_vote(run):
     restart(run, 4)
 
 
+@runs.without("D3 a refused Accept is not journaled", violates="invents_nothing")
+def test_a_replay_casts_a_vote_that_the_node_has_refused(run):
+    run.raise_floor(12)
+    run.accept(12, WHOLE)
+    run.copy(1, 11)
+    run.commit(3)
+    save_record(run)
+    restart(run, 3)
+
+
 def tombstone_in_the_database(run):
     run.accept(11, WHOLE)
     run.commit(1)
@@ -157,6 +167,25 @@ def test_a_crash_comes_between_the_trim_and_the_floor(run):
     save_record(run)
     run.trim()
     restart(run, 0)
+
+
+@runs.without("C1 the trim comes last", violates="keeps_map")
+def test_the_trim_removes_the_only_copy_of_the_map(run):
+    leave(run, 1)
+    run.commit(1)
+    save_record(run)
+    run.trim()
+    restart(run, 0)
+
+
+@runs.without("C1 the floor is saved after the records", violates="keeps_promise")
+def test_the_saved_floor_refuses_a_promise(run):
+    run.prepare(1)
+    run.raise_floor(21)
+    run.commit(2)
+    run.begin_checkpoint()
+    run.save_floor(2)
+    restart(run, 2)
 
 
 def purge_and_return(run, has_skipped_an_epoch=False):
@@ -273,9 +302,20 @@ def test_a_replay_skips_a_finished_purge_of_the_saved_epoch(run):
     crash_before_the_trim(run, purge_and_return(run, has_skipped_an_epoch=True))
 
 
-def test_every_rule_has_a_counterexample_or_a_reason():
+@runs.reaches(tombstones=[11])
+def test_a_purge_lists_a_key_that_has_been_dropped(run):
+    tombstone_in_the_database(run)
+    run.drop()
+    leave(run, 1)
+    run.commit(3)
+    run.purge()
+    save_record(run)
+    restart(run, 2)
+
+
+def test_every_property_is_violated_and_every_rule_has_a_counterexample_or_a_reason():
     runs.check_labels()
 
 
-def test_the_runs_execute_every_statement():
+def test_the_runs_execute_every_line():
     runs.check_coverage()

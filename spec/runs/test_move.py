@@ -73,7 +73,7 @@ def read_pages(run, sources):
 
 def install(run, nodes, sources, compares=COMPARES):
     for node in nodes:
-        run.install(node, 0, sources, compares)
+        run.install(node, 0, sources, compares, True)
 
 
 def sync(run, nodes, sources):
@@ -232,6 +232,14 @@ def test_an_old_owner_continues_from_a_deleted_value(run):
     write(run, B1, 12, TWO)
     own(run, B3, TWO)
     run.accept(2, 30)
+
+
+@runs.without("M3 only an idle owner that is a replica goes on", violates="stays_collected", source=ONE)
+def test_an_owner_sends_a_step_and_crashes_back_to_an_epoch_that_collects_the_key(run):
+    """Release 0.5.0 had this fault. The run is sorted by epoch, so the step comes after the collection."""
+    collected_key(run)
+    run.begin_joint(TWO)
+    write(run, B1, 12, TWO)
 
 
 @runs.without("F5 a new ballot is above its horizon", violates="one_register_per_version", source=ONE)
@@ -458,9 +466,22 @@ def test_a_new_replica_skips_a_key_that_no_source_has_and_a_later_vote_is_disput
     run.finish_move((2, 3))
 
 
-def test_every_rule_has_a_counterexample_or_a_reason():
+@runs.reaches(source=ONE, c=11)
+def test_a_crash_keeps_a_copied_record_without_its_floor(run):
+    first_write(run, ONE)
+    run.collect_other_key(1, 21)
+    run.begin_joint(TWO)
+    read_pages(run, ONE)
+    run.install(2, 0, ONE, COMPARES, False)
+    run.restart(2)
+    run.raise_promise_floor(2, 1)
+    install(run, TWO, ONE)
+    run.finish_move(TWO)
+
+
+def test_every_property_is_violated_and_every_rule_has_a_counterexample_or_a_reason():
     runs.check_labels()
 
 
-def test_the_runs_execute_every_statement():
+def test_the_runs_execute_every_line():
     runs.check_coverage()

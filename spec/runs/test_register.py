@@ -197,6 +197,15 @@ def test_a_slow_read_returns_a_value_whose_tombstone_is_collected_meanwhile(run)
     run.return_register((2, 3), 11, (1, 3))
 
 
+@runs.without("O2 a write is answered once its step is chosen", violates="fresh_absent", c=11)
+def test_a_read_finds_no_trace_of_a_write_that_was_answered(run):
+    own(run, B1, (1, 2))
+    write(run, B1, 11, (1,))
+    run.answer_write(11, (1, 2))
+    read(run, (2, 3))
+    run.return_absent((2, 3))
+
+
 # Collection. In most of these runs, the deleted value 11 returns.
 
 
@@ -633,9 +642,9 @@ def test_results_are_evicted_and_acknowledged(run):
     run.remove_settled_result(B1, 14, other)
 
 
-def test_every_rule_has_a_counterexample_or_a_reason():
+def test_every_property_is_violated_and_every_rule_has_a_counterexample_or_a_reason():
     runs.check_labels()
 
 
-def test_the_runs_execute_every_statement():
+def test_the_runs_execute_every_line():
     runs.check_coverage()

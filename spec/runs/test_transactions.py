@@ -39,9 +39,9 @@ def lock(run, attempt, name, keys="ab"):
         run.acquire(attempt, key, name, ANSWERED)
 
 
-def commit(run, attempt):
+def commit(run, attempt, has_receipts=False):
     run.send_commit(attempt)
-    run.commit(attempt)
+    run.commit(attempt, has_receipts)
 
 
 def remove(run, key, name):
@@ -104,6 +104,24 @@ def test_an_aborted_attempt_commits(run):
     commit(run, T)
 
 
+@runs.without("X4 a hold checks the anchor's lock", violates="consistent_hold")
+def test_a_hold_answers_after_it_has_been_aborted(run):
+    lock(run, T, 1, "a")
+    remove(run, "a", 1)
+    lock(run, U, 2)
+    commit(run, U)
+    finish(run, U)
+    lock(run, T, 3, "b")
+    run.answer_hold(T)
+
+
+@runs.without("X1 a lock refuses writes", violates="write_is_current")
+def test_a_write_does_not_see_a_committed_value(run):
+    lock(run, T, 1)
+    commit(run, T)
+    run.write("b", "x", 2)
+
+
 # Recovery.
 
 
@@ -114,13 +132,13 @@ def test_a_lock_is_removed_while_its_attempt_can_commit(run):
     commit(run, T)
 
 
-@runs.without("X5 after its Commit, a coordinator aborts like any node", violates="atomic")
+@runs.without("X5 a sent Commit is aborted at the anchor", violates="atomic")
 def test_a_coordinator_gives_up_a_lock_while_its_commit_is_in_flight(run):
     lock(run, T, 1)
     run.send_commit(T)
     run.give_up(T, "b")
     run.release("b", 1)
-    run.commit(T)
+    run.commit(T, False)
 
 
 @runs.without("X5 a decided lock refuses an abort", violates="atomic")
@@ -305,9 +323,18 @@ def test_another_node_aborts_an_attempt_whose_commit_is_in_flight(run):
     finish(run, T)
 
 
-def test_every_rule_has_a_counterexample_or_a_reason():
+@runs.reaches()
+def test_a_group_stores_a_reserved_version_and_keeps_its_anchor_for_a_receipt(run):
+    lock(run, WRITES_A, 1)
+    run.answer_hold(WRITES_A)
+    run.reserve_version(WRITES_A, "a", 2, True)
+    commit(run, WRITES_A, has_receipts=True)
+    run.release_decision(WRITES_A)
+
+
+def test_every_property_is_violated_and_every_rule_has_a_counterexample_or_a_reason():
     runs.check_labels()
 
 
-def test_the_runs_execute_every_statement():
+def test_the_runs_execute_every_line():
     runs.check_coverage()

@@ -18,7 +18,7 @@ import z3
 from ivy import ivy_check, ivy_solver, ivy_utils
 
 _STEPS_AT_FIRST: Final = 300_000
-_TRIES: Final = 32
+_TRIES: Final = 40
 
 
 def decide(solver: Any) -> Any:

@@ -24,6 +24,11 @@ def find_labels(model: str) -> dict[str, int]:
     return labels
 
 
+def find_properties(model: str) -> set[str]:
+    """Return the names of the assertions and invariants, other than lemmas."""
+    return set(re.findall(r"^ *(?:assert|invariant) \[(?!lemma_)(\w+)\]", (SPEC / model).read_text(), re.MULTILINE))
+
+
 def text_without(model: str, label: str) -> str:
     """Return the model's text with this rule blanked out, so that the other lines keep their numbers."""
     removed = find_labels(model)[label]

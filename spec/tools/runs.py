@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from tools.interpreter import Interpreter, Model, State
-from tools.labels import find_labels
+from tools.labels import find_labels, find_properties
 
 # A search gives up after this many steps beyond the script's own. The lowest choices are almost always the right ones.
 _SPARE_STEPS: Final = 20
@@ -51,11 +51,13 @@ class Runs:
         self._labels = find_labels(model)
         self._make_world = make_world
         self._explained: set[str] = set()
+        self._violated: set[str] = set()
         self._examples: list[Callable[[], State]] = []
 
     def without(self, label: str, violates: str, **settings: Any) -> Callable[[Script], Test]:
         """Declare that the script violates a property if this rule is removed, and not otherwise."""
         self._explained.add(label)
+        self._violated.add(violates)
 
         def check(script: Script) -> None:
             search = _Search(self._model, script, self._make_world(**settings), self._labels[label], [violates])
@@ -90,11 +92,13 @@ class Runs:
         return register
 
     def check_labels(self) -> None:
-        """Fail unless each labelled rule has a counterexample or a reason."""
+        """Fail unless each labelled rule has a counterexample or a reason, and each property a run that violates it."""
+        properties = find_properties(self._model.name)
+        assert self._violated == properties, properties.symmetric_difference(self._violated)
         assert self._explained == set(self._labels), self._explained.symmetric_difference(self._labels)
 
     def check_coverage(self) -> None:
-        """Fail unless the scripts of `reaches` execute every statement of the model."""
+        """Fail unless the scripts of `reaches` execute every line of the model."""
         missed = self._model.statement_lines().difference(*[example().lines for example in self._examples])
         assert not missed, f"no run executes these lines of {self._model.name}: {sorted(missed)}"
 

@@ -101,6 +101,13 @@ def test_an_undecided_history_fails_the_run(monkeypatch):
     assert run.simulate(configuration).failure.kind == "undecided"
 
 
+def test_an_undecided_run_is_not_shrunk(monkeypatch):
+    monkeypatch.setattr(transaction_history, "_BUDGET", 1)
+    arguments = "simulate --mode raft --transactions --seeds 0 --jobs 1 --ops 5 --change workload=mixed --json"
+    [failure] = json.loads(CliRunner().invoke(main, arguments.split()).stdout)["failures"]
+    assert (failure["kind"], failure["smaller"]) == ("undecided", None)
+
+
 # Scripted histories.
 
 

@@ -196,7 +196,9 @@ def simulate(
                         break
             if shrink and record is None and failed and failed[0].failure is not None:
                 seed, kind = failed[0].seed, failed[0].failure.kind
-                smaller = simulations.shrink(seed, kind, lambda count: _show_shrinking(count, as_json))
+                # Each attempt on an undecided run would exhaust the search's budget again, which can take hours in all.
+                if kind != "undecided":
+                    smaller = simulations.shrink(seed, kind, lambda count: _show_shrinking(count, as_json))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     except KeyboardInterrupt:

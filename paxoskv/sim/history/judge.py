@@ -134,10 +134,15 @@ def _search(calls: _Calls, seen: Observations, trusts_clocks: bool, budget: int)
     if not any([operation.answered for operation in history]):
         return None
     # Unanswered writes make the full search exponential. Few take effect unseen, so such orders are tried first.
+    has_tried_fewer = False
     for gap_max in _GAPS:
         result = check.check(check.ModelHistory(Store(keys, seen, gap_max), history), budget=budget)
         if result.verdict is check.Verdict.OK:
             return None
+        if result.verdict is check.Verdict.UNKNOWN and not has_tried_fewer:
+            has_tried_fewer = True
+            if _is_legal_with_fewer_calls(Store(keys, seen, None), history, budget):
+                return None
     if not result.violations:
         return Violation("undecided", f"the search for a serial order of {len(calls)} calls has exhausted its budget")
     example = result.violations[0].counterexample
@@ -150,6 +155,33 @@ def _search(calls: _Calls, seen: Observations, trusts_clocks: bool, budget: int)
         *[f"    {step}" for step in blocked],
     ]
     return Violation("illegal", "\n".join(lines), [abs(step.operation.number) for step in (*steps, *blocked)])
+
+
+def _is_legal_with_fewer_calls(store: Store, history: Sequence[ModelOperation], budget: int) -> bool:
+    """Search for an order that leaves out most unanswered calls, which need not have taken effect.
+
+    It begins with none of them. Wherever the search gets stuck, it adds the latest one that could help there. A result
+    of False proves nothing.
+    """
+    # Expiries have negative numbers. They stay, because each applies to only one value.
+    spare = sorted([each for each in history if not each.answered and each.number > 0], key=lambda each: -each.start)
+    while True:
+        left_out = {each.number for each in spare}
+        kept = [each for each in history if each.number not in left_out]
+        result = check.check(check.ModelHistory(store, kept), budget=budget)
+        if not result.violations:
+            return result.verdict is check.Verdict.OK
+        example = result.violations[0].counterexample
+        assert example is not None
+        blocked = [step.operation for step in example.blocked]
+        keys = {access.key for each in blocked for access in each.argument.accesses}
+        end = max([each.finish or each.start for each in blocked], default=0.0)
+        for each in spare:
+            if each.start <= end and any([one.kind in WRITES and one.key in keys for one in each.argument.accesses]):
+                spare.remove(each)
+                break
+        else:
+            return False
 
 
 def _operations_of(call: RecordedTransaction, seen: Observations, trusts_clocks: bool) -> Iterator[ModelOperation]:

@@ -98,5 +98,16 @@ def test_wrong_clocks_excuse_early_expiry():
     assert judge(INVALID["early expiry"][0], trusts_clocks=False) is None
 
 
+@pytest.mark.parametrize(("total", "kind"), [(0b11110 << 15, None), (1 << 20, "undecided")])
+def test_a_few_recent_calls_among_many_unanswered_ones_can_explain_a_history(total, kind):
+    """No sum of the increments is the second total, but the search cannot try them all."""
+    increments = [call(bit, None, (Action("incr", A, b"%d" % (1 << bit)), None)) for bit in range(20)]
+    calls = [*increments, call(30, 31, (Action("get", A), Reply(b"%d" % total, 7)))]
+    for number, each in enumerate(calls, 1):
+        each.number = number
+    found = checks.judge(calls, None, True, 1000)
+    assert (found and found.kind) == kind
+
+
 def test_an_undecided_search_is_a_failure():
     assert judge([call(number, number + 0.5, put(A, number)) for number in range(1, 20)], budget=1).kind == "undecided"
