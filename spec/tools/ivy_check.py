@@ -45,4 +45,8 @@ if __name__ == "__main__":
     ivy_solver.decide = decide
     # The models compare numbers under quantifiers, which is outside the fragment that Ivy knows to be decidable.
     sys.argv.insert(1, "complete=fo")
-    ivy_check.main()
+    try:
+        ivy_check.main()
+    finally:
+        if ivy_check.failures:  # With `trace=true`, Ivy prints the first example and then exits as if it had passed.
+            sys.exit("The proof has failed. Search the output for FAIL.")

@@ -12,7 +12,7 @@ from paxoskv.core.operations import APPEND, DELETE, GET, INCR, OK, PUT, Operatio
 from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, ballot_of, make_ballot
-from paxoskv.paxos.messages import Accepted, MapStatus, Proposals, SyncPage, SyncRequest
+from paxoskv.paxos.messages import Accepted, Forwards, MapStatus, Proposals, SyncPage, SyncRequest
 from paxoskv.paxos.move.merge import merge_pages
 
 ABC, BCD = (1, 2, 3), (2, 3, 4)
@@ -155,6 +155,20 @@ def test_a_step_that_an_idle_owner_sends_before_its_map_is_durable_does_not_outl
 @catches("M3", "paxos.propose.proposer:Proposer.open", " and self._context.serving", "")
 def test_the_same_holds_for_writes_that_share_a_step():
     assert value_after_an_owner_crashes_back_to_its_old_map(writes=2) is None
+
+
+@catches("M3", "paxos.forward.receiver:ForwardReceiver.on_forwards", " and self._context.serving", "")
+def test_an_owner_whose_map_is_not_durable_refuses_a_forwarded_write_and_keeps_no_state():
+    cluster = MovingCluster(6, 3)
+    joint = cluster.map(1).begin_move(map(Member, (1, 2, 3, 4, 5, 7)), 3)
+    key = key_where(joint, lambda nodes, _: 7 in nodes)
+    cluster.put((4, 5, 6), b"a", key)
+    cluster.submit(1, Operation(APPEND, key, b"b"))
+    cluster.run_among(until=lambda: cluster.of(1, 4, Forwards))
+    [forwarded] = cluster.of(1, 4, Forwards)
+    cluster.engine(4).offer_map(joint, cluster.now)
+    cluster.deliver(forwarded)
+    assert not cluster.record(4, key).busy
 
 
 def value_after_an_owner_crashes_back_to_its_old_map(writes):
