@@ -225,3 +225,9 @@ def test_simulations_restore_the_garbage_collector_settings() -> None:
     list(run.simulate_all(run.Simulations("paxos", None, 10), range(1)))
     assert gc.get_threshold() == before[0]
     assert gc.get_freeze_count() <= before[1]
+
+
+def test_the_final_probes_are_repeated_after_a_late_change_has_removed_a_node():
+    report = run.Simulations("raft", None, 300, moves=True).simulate(559)
+    assert report.failure is None
+    assert report.marks["moves finished"] == 1

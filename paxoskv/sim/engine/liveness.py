@@ -61,11 +61,22 @@ class Liveness:
         self._wait_for_watchers(watchers)
         if self._configuration.sweeps:
             self._wait_for_repair()
+        epoch = self._members.cluster_map.epoch
+        try:
+            self._probe_all()
+        except LivenessError:
+            if self._members.cluster_map.epoch == epoch:
+                raise
+            # A change that was requested during the faults has begun only now, and may have removed a probed node.
+            self._wait_for_moves(moves)
+            self._probe_all()
+        self._wait_until_idle()
+
+    def _probe_all(self) -> None:
         if self._configuration.transactions:
             self._probe_contention()
         if not self._configuration.distant_s:  # A healthy run has no faults to recover from.
             self._probe()
-        self._wait_until_idle()
 
     def _wait_for_restarts(self) -> None:
         def all_nodes_up() -> bool:
@@ -133,7 +144,7 @@ class Liveness:
             for number in self._probed_nodes(key):
                 self._probe_with(number, key, writes=True)
         if self._configuration.scanners:
-            for number in self._replicas:
+            for number in list(self._replicas):
                 self._probe_scan(number)
         # Handoff entries may be dropped. Without anti-entropy, only its own reads are then sure to repair a replica.
         for key in self._workload.keys:
