@@ -40,8 +40,8 @@ def delete_and_collect(cluster, writers, replicas, key, drop=()):
     cluster.run_among(replicas, 0.1, drop)
 
 
-def sync_from_a_sender_that_has_lost_its_promise():
-    """Only node 2's promise floor tells the sync of the take-over that node 3 has voted for."""
+def cluster_with_a_lost_promise():
+    """Node 3 has voted for a take-over by node 2, which has crashed before its promise was committed."""
     cluster = start_cluster()
     cluster.put(ABC, b"a")
     cluster.submit(2, append(cluster, b"c"))
@@ -50,6 +50,12 @@ def sync_from_a_sender_that_has_lost_its_promise():
     cluster.packets.clear()
     cluster.crash(2)
     cluster.restart(2)
+    return cluster
+
+
+def sync_from_a_sender_that_has_lost_its_promise():
+    """Only node 2's promise floor tells the sync of the take-over that node 3 has voted for."""
+    cluster = cluster_with_a_lost_promise()
     cluster.take_over = False  # Node 4 gets no promise floor from a reservation of its own.
     cluster.begin_move((2, 1), (1, 3, 4))
     cluster.finish_move((4, 1, 2))
@@ -81,14 +87,7 @@ def vote_between_the_own_page_and_the_promise_floor():
     Only the sources' promise floor tells them of the take-over that node 3 has voted for. It takes seven replicas for
     two that have not copied that promise floor in an earlier move. spec/runs/test_move.py has the same run.
     """
-    cluster = start_cluster()
-    cluster.put(ABC, b"a")
-    cluster.submit(2, append(cluster, b"c"))
-    cluster.deliver(*cluster.of(2, 3, TakeOver))
-    cluster.commit(3)
-    cluster.packets.clear()
-    cluster.crash(2)
-    cluster.restart(2)
+    cluster = cluster_with_a_lost_promise()
     cluster.take_over = False
     reachable, stayers = (2, 1, 4, 5, 6, 7), (1, 4)
     cluster.begin_move((2, 1), range(1, 8))
