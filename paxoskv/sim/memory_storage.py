@@ -7,19 +7,24 @@ import asyncio
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, NoReturn
+from pathlib import Path
+from typing import Any, Final, NoReturn
 
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.core.lost_votes import Damaged
+from paxoskv.storage import errors
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.database import seal, totals
 from paxoskv.storage.database.reserved import ReservedKeys
+from paxoskv.storage.directory import datafile
 
 REPLAY_ROWS = 1000
 SCAN_ROWS = 64
 SCAN_BYTES = 256 << 10
+# Errors name the files of the real storage, because a node decides by that name whether a mark is final.
+_DATABASE: Final = Path("memory", datafile.FILE)
+_JOURNAL: Final = Path("memory", datafile.JOURNAL)
 
 
 class MemoryFilter:
@@ -106,21 +111,21 @@ class MemoryDisk:
     def verify_rows(self, keys: Iterable[bytes]) -> None:
         """Raise Damaged if one of these rows is unreadable."""
         if self.unreadable and (bad := self.unreadable.intersection(keys)):
-            raise Damaged(f"the disk in memory is damaged (the checksum of key {min(bad)!r} is wrong)")
+            raise errors.damaged_row(_DATABASE, "records", errors.describe_key(min(bad)))
 
     def verify_index(self) -> None:
         """Raise Damaged if keys are hidden."""
         if self.has_hidden_keys:
-            raise Damaged(f"the disk in memory is damaged ({totals.MISMATCH})")
+            raise errors.damaged(_DATABASE, totals.MISMATCH)
 
     def verify(self, reads_rows: bool) -> None:
         """Raise Damaged for what every start finds, and with `reads_rows` for any damage."""
         if self.bad_journal_row > self.trimmed:
-            raise Damaged(f"the disk in memory is damaged (its record {self.bad_journal_row} cannot be read)")
+            raise errors.damaged(_JOURNAL, f"its record {self.bad_journal_row} cannot be read")
         self.verify_index()
         self.verify_rows(self.records if reads_rows else [totals.ENGINE_KEY])
         if self.has_stale_engine_row or (reads_rows and self.has_stale_rows):
-            raise Damaged(f"the disk in memory is damaged ({totals.MISMATCH})")
+            raise errors.damaged(_DATABASE, totals.MISMATCH)
 
     def crash(self, surviving: int = 0) -> None:
         """Drop uncommitted rows, except the oldest `surviving`, which become durable without acknowledgement.
@@ -278,7 +283,7 @@ class MemoryStorage:
                 size += len(key) + len(record)
         return found, None
 
-    async def scrub(self, pause: Callable[[], Awaitable[None]]) -> None:
+    async def scrub(self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False) -> None:
         await self._until(lambda: not self._stalled)
         self._alive().verify(reads_rows=True)
 

@@ -115,9 +115,10 @@ class Storage(Protocol):
         """
         ...
 
-    async def scrub(self, pause: Callable[[], Awaitable[None]]) -> None:
+    async def scrub(self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False) -> None:
         """Verify the metadata, the untrimmed journal, the index and the rows, and await `pause` between short steps.
 
+        With `reads_disk`, this also finds damage that the operating system's cache hides.
         Like every read, this raises Damaged only for what a repeated read confirms, and otherwise StorageError.
         """
 

@@ -17,6 +17,13 @@ RESTORE_OR_REPLACE = (
     "majority is up. If no majority is left, use `paxoskv salvage --skip-damaged` "
     "(docs/guides/recover.md in the paxoskv source)."
 )
+# Findings that compare the files with what the running node knows, which no later check can repeat.
+DISK_DIFFERS = "the disk does not hold what was written"
+METADATA_DIFFERS = "its metadata is not what was written"
+
+
+class Unusable(StorageError):
+    """Files are missing, truncated or malformed. That sets no mark, because an unfinished copy looks the same."""
 
 
 class NeedsNewerRelease(StorageError):
@@ -49,8 +56,11 @@ def read_failed(path: Path, cause: object) -> ReadFailed:
 
 
 def refusal(path: Path, what: str, remedy: str = RESTORE_OR_REPLACE) -> StorageError:
-    """Return the error for an unusable file. `what` continues a sentence that starts with the path."""
-    return StorageError(f"{path} {what}. {remedy}")
+    """Return the error for an unusable file. `what` continues a sentence that starts with the path.
+
+    Without a `remedy`, the only ones are the intact files or a replacement of the node, and the error is `Unusable`.
+    """
+    return (Unusable if remedy == RESTORE_OR_REPLACE else StorageError)(f"{path} {what}. {remedy}")
 
 
 def without_remedy(error: StorageError) -> str:
@@ -154,4 +164,4 @@ def refusal_of_error(path: Path, error: BaseException) -> StorageError:
         return refusal(
             path, f"cannot be used ({error.strerror or error})", "Fix the cause, or use another data directory."
         )
-    return refusal(path, f"cannot be used ({error!r})")
+    return refusal(path, f"cannot be used ({error!r})", "Check the disk and the system log.")

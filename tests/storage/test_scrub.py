@@ -211,7 +211,9 @@ async def scrub_under_load(kit, seed=0, passes=3):
 
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(work()), group.create_task(reuse_extents())]
-        checks = (asyncio.gather(storage.scrub(no_pause), storage.verify_index()) for _ in range(passes))
+        checks = (
+            asyncio.gather(storage.scrub(no_pause, reads_disk=True), storage.verify_index()) for _ in range(passes)
+        )
         verdicts = [await finds_damage(check) for check in checks]
         for task in tasks:
             task.cancel()
@@ -294,7 +296,7 @@ async def test_an_incomplete_copy_is_refused_without_a_verdict(sqlite_kit, name,
     path.unlink() if size is None else os.truncate(path, size)
     with pytest.raises(StorageError) as refused:
         await sqlite_kit.open()
-    assert refused.type is StorageError
+    assert refused.type is errors.Unusable
 
 
 @pytest.mark.parametrize("fault", [lose_write, hide_keys])
@@ -345,7 +347,7 @@ async def test_an_incomplete_copy_with_a_complete_wal_is_refused_without_a_verdi
     os.truncate(path, len(whole) - 4 * PAGE)
     with pytest.raises(StorageError) as refused:
         await sqlite_kit.open()
-    assert refused.type is StorageError
+    assert refused.type is errors.Unusable
     path.write_bytes(whole)
     await (await sqlite_kit.open()).scrub(no_pause)
 

@@ -249,7 +249,7 @@ async def test_an_interrupted_creation_is_repeated(tmp_path: Path) -> None:
     storage = await SqliteStorage.open(folder, NODE)
     assert storage.incarnation == 1
     await storage.close()
-    assert sorted(os.listdir(folder)) == ["lock", "paxoskv.db", "paxoskv.journal", "spare-space"]
+    assert sorted(os.listdir(folder)) == ["lock", "paxoskv.db", "paxoskv.db-wal", "paxoskv.journal", "spare-space"]
 
 
 @pytest.mark.parametrize("step", ["connect", "sync_path", "rename"])

@@ -21,8 +21,8 @@ from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
 from paxoskv.storage.database import schema
 from paxoskv.storage.database.schema import PAGE_BYTES, uri
-from paxoskv.storage.directory import formats, integrity, lost_votes
-from paxoskv.storage.errors import Unopenable, damaged, refusal_of_error
+from paxoskv.storage.directory import formats, integrity, lost_votes, walfile
+from paxoskv.storage.errors import Unopenable, Unusable, damaged, refusal_of_error
 from paxoskv.storage.errors import refusal as refusal
 from paxoskv.storage.journal import journal
 from paxoskv.storage.journal.journal import Journal
@@ -57,7 +57,7 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
 
     Raises StorageError without changing existing data.
     """
-    _check_free_space(path)
+    check_free_space(path)
     try:
         found = path.lstat()
     except FileNotFoundError:
@@ -72,6 +72,8 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
         raise refusal(path, "is empty, so its contents were lost")
     _check_permissions(path)
     integrity.read_header_format(path)
+    if walfile.size(path.with_name(path.name + "-wal")) and (stopped := integrity.read_clean_stop(path)):
+        return _check_wal_after_clean_stop(path, stopped, identity)
     if not integrity.lacks_pages(path):
         return integrity.check_content(path, found.st_size, identity)
     # Check it in full at any size. A later read would find the same pages missing, and mark the directory.
@@ -81,7 +83,28 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
         raise Unopenable(str(error)) from error
 
 
-def _check_free_space(path: Path) -> None:
+def _check_wal_after_clean_stop(path: Path, stopped: int, identity: Identity) -> dict[str, Any]:
+    """Verify, in full, a database that has a WAL although the incarnation `stopped` has closed it cleanly.
+
+    That is so after a crash during a stop or early in a start. But it is also so if the directory was copied over an
+    earlier copy of itself, from a node whose stop had deleted the WAL. SQLite would then apply the earlier copy's WAL
+    to the newer database, and the mixture of old and new pages would later pass for damage.
+    """
+    try:
+        meta = integrity.check_content(path, 0, identity)
+        if meta["closed"] >= stopped:
+            return meta
+    except (Damaged, Unusable):
+        pass
+    raise refusal(
+        path.with_name(path.name + "-wal"),
+        f"does not fit {path.name}, which was closed cleanly. It is probably left over from an earlier copy",
+        "Copy the stopped node's directory again, into an empty one or with `rsync --delete`. If the directory was "
+        "not copied, replace this node (docs/guides/scale.md in the paxoskv source).",
+    )
+
+
+def check_free_space(path: Path) -> None:
     """Refuse a nearly full disk whose blocks are smaller than a page.
 
     SQLite allocates the WAL index by writing one byte per page and then maps it. With small blocks that leaves holes,
@@ -108,14 +131,14 @@ def _check_permissions(path: Path) -> None:
             continue  # Later checks report missing files and other errors.
 
 
-def read_offline(path: Path, identity: Identity | None = None) -> dict[str, Any]:
+def read_offline(path: Path, identity: Identity | None = None, kept_index: Path | None = None) -> dict[str, Any]:
     """Verify that this release understands a stopped node's database, and return its `meta` rows.
 
     Raises StorageError, or its subclass NeedsNewerRelease.
     """
     check_sqlite_version()
     integrity.read_header_format(path)
-    meta = integrity.check_content(path, path.stat().st_size, identity)
+    meta = integrity.check_content(path, path.stat().st_size, identity, kept_index)
     integrity.check_features(path, meta)
     return meta
 

@@ -73,6 +73,18 @@ def lacks_pages(path: Path) -> bool:
     return bool(missing)
 
 
+def read_clean_stop(path: Path) -> int:
+    """Return the incarnation that has closed the database cleanly, according to the file without its WAL, or else 0."""
+    # After a crash during a WAL checkpoint, the file alone may be unreadable.
+    with (
+        contextlib.suppress(sqlite3.Error, StorageError, UnicodeDecodeError),
+        contextlib.closing(sqlite3.connect(f"{uri(path)}?mode=ro&immutable=1", uri=True)) as connection,
+    ):
+        meta = read_meta(path, connection)
+        return int(meta["closed"]) if meta["closed"] == meta["incarnation"] else 0
+    return 0
+
+
 def _check_format(path: Path, version: int) -> None:
     if version > formats.current():
         raise NeedsNewerRelease(
@@ -110,8 +122,11 @@ def features_before_damage(path: Path, connection: sqlite3.Connection) -> Iterat
         raise
 
 
-def check_content(path: Path, size: int, identity: Identity | None) -> dict[str, Any]:
-    """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError."""
+def check_content(path: Path, size: int, identity: Identity | None, kept_index: Path | None = None) -> dict[str, Any]:
+    """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError.
+
+    `kept_index` is where the WAL's index is, if it has been moved.
+    """
     wal = path.with_name(path.name + "-wal")
     index = path.with_name(path.name + "-shm")
     # Read-only, because closing a writable connection would checkpoint into a file that may be refused. Immutable if
@@ -121,7 +136,7 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
     is_complete = False
     try:
         # Read the index before SQLite rebuilds it.
-        before = walfile.read_index(index)
+        before = walfile.read_index(kept_index or index)
         if pending:
             # A killed process may not have synced its last commit, which the rebuilt index will include.
             fsync.sync_path(wal)

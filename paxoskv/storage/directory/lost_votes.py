@@ -2,22 +2,30 @@
 
 The mark is a file beside the database, so that it can be set at once, whatever the database is waiting for. Its
 existence is the mark. Its text is the evidence, for which a full disk may have no room. Damage uses the same
-file, so that earlier releases refuse the directory too.
+file, so that earlier releases refuse the directory too. Only `server.lifecycle.marks` ever removes a mark.
 """
 
 import contextlib
 import os
+import re
 from pathlib import Path
 from typing import Final
 
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import fsync
+from paxoskv.storage.database import totals
 from paxoskv.storage.directory import spare_space
-from paxoskv.storage.errors import refusal, refusal_of_error
+from paxoskv.storage.errors import DISK_DIFFERS, METADATA_DIFFERS, refusal, refusal_of_error
 
 FILE: Final = "lost-votes"
 DAMAGE: Final = "damage was found: "
 """Begins the evidence of damage. Unlike a restored directory, a damaged one has no votes of another history."""
+UNUSABLE: Final = DAMAGE + "a start has refused its files: "
+"""Begins the evidence with which `--rejoin` marks a directory that is `Unusable`, so that it can be replaced."""
+# A key that a finding quotes always follows a quotation mark, and so cannot pass for the file's name.
+_DATABASE_FINDING: Final = re.compile(rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)\Z""")
+# The last one is how release 0.5.0 begins the finding about metadata.
+_FINAL_FINDINGS: Final = (totals.MISMATCH, DISK_DIFFERS, METADATA_DIFFERS, "its metadata entry")
 _FILE_MODE: Final = 0o600
 _EVIDENCE_BYTES_MAX: Final = 1000
 _REMEDY: Final = (
@@ -27,17 +35,34 @@ _REMEDY: Final = (
     "(docs/reference/replacement.md in the paxoskv source). If too few replicas are intact, stop all nodes, keep all "
     "directories, and use `paxoskv salvage` (docs/guides/recover.md in the paxoskv source)."
 )
+_FINAL: Final = "No node may run on it again. Check the disk."
+_RECHECKED: Final = (
+    "Check the disk. If it had read errors that have ended, start the node again: each start checks the files in full, "
+    "and removes the mark if they are intact."
+)
 _DAMAGE_REMEDY: Final = (
-    "No node may run on it again. Check the disk. While a majority of every key's replicas is intact, replace this "
-    "node: start it with `--rejoin`, or use `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
-    "(docs/reference/replacement.md in the paxoskv source). Otherwise stop all nodes, keep all directories, and use "
-    "`paxoskv salvage --skip-damaged` (docs/guides/recover.md in the paxoskv source)."
+    "While the mark stays and a majority of every key's replicas is intact, replace this node: start it with "
+    "`--rejoin`, or use `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
+    "(docs/reference/replacement.md in the paxoskv source). If too few replicas are intact, stop all nodes, keep all "
+    "directories, and use `paxoskv salvage --skip-damaged` (docs/guides/recover.md in the paxoskv source)."
 )
 
 
 def is_damage(evidence: str | None) -> bool:
     """Whether this is the evidence of a directory that was marked for damage."""
     return evidence is not None and evidence.startswith(DAMAGE)
+
+
+def can_be_disproved(evidence: str | None) -> bool:
+    """Whether a full check of the files would find this damage again, if it were real (V5).
+
+    That holds for a page or row of the database that could not be read or was malformed. It does not hold for lost
+    writes: if the disk has lost all of the latest ones, the files are consistent, and only the running node could tell.
+    """
+    if evidence is None:
+        return False
+    found = _DATABASE_FINDING.match(evidence)
+    return evidence.startswith(UNUSABLE) or (found is not None and not found[1].startswith(_FINAL_FINDINGS))
 
 
 def mark(directory: Path, evidence: str) -> None:
@@ -69,5 +94,6 @@ def read(directory: Path) -> str | None:
 def explain(directory: Path, evidence: str) -> StorageError:
     """Return the error for a marked directory, which names the way back."""
     if is_damage(evidence):
-        return refusal(directory, f"is marked as damaged: {evidence.removeprefix(DAMAGE)}", _DAMAGE_REMEDY)
+        remedy = f"{_RECHECKED if can_be_disproved(evidence) else _FINAL} {_DAMAGE_REMEDY}"
+        return refusal(directory, f"is marked as damaged: {evidence.removeprefix(DAMAGE)}", remedy)
     return refusal(directory, f"has lost votes: {evidence}", _REMEDY)

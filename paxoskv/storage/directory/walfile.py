@@ -10,8 +10,10 @@ that is missing, truncated, corrupt or another database's. `integrity` uses thre
 Corruption of the very last commit cannot be detected without a current index.
 """
 
+import contextlib
 import os
 import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -126,3 +128,21 @@ def read_index(path: Path) -> Index | None:
     if version != _VERSION or tuple(total) != _sum(data[: _INDEX.size - 8], "="):
         return None
     return Index(salt, frames)
+
+
+@contextlib.contextmanager
+def keeping_index(database: Path) -> Iterator[Path]:
+    """Put a stopped node's index out of SQLite's reach, and yield its path. Raises OSError.
+
+    Only the index that the node has left shows whether the WAL's last commit is damaged, and SQLite would rebuild it.
+    The next check would then pass without that commit. After a crash in between, the index is still where it was put.
+    """
+    index = database.with_name(database.name + "-shm")
+    kept = index.with_name(index.name + ".kept")
+    if index.exists() and not kept.exists():
+        os.rename(index, kept)
+    try:
+        yield kept
+    finally:
+        if kept.exists():
+            os.rename(kept, index)

@@ -111,7 +111,7 @@ async def test_closing_lets_a_cancelled_lookup_end(cold, sqlite_kit):
         while cold._reader.connection in cold._connections:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
     await closing
-    assert not list(sqlite_kit.folder.glob("*-wal"))
+    assert (sqlite_kit.folder / "paxoskv.db-wal").stat().st_size == 0
 
 
 async def test_a_slow_scan_delays_a_wal_restart_but_no_load(cold):

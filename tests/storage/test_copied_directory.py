@@ -1,0 +1,59 @@
+"""A directory that is copied while its node runs, and again after a clean stop, opens whole or is refused unmarked."""
+
+import random
+import shutil
+
+import pytest
+from storage.test_scrub import KEYS, filled, large_store, no_pause  # noqa: F401 (a fixture)
+
+from paxoskv.core.errors import StorageError
+from paxoskv.storage.directory import datafile
+
+WAL = "paxoskv.db-wal"
+
+
+async def copy_twice(kit, rng):
+    """Return the records. `kit` continues with the copy."""
+    storage, copy = await filled(kit), kit.root / "copy"
+    records = await storage.load(KEYS)
+
+    async def write(rounds):
+        for _ in range(rounds):
+            changed = {key: rng.randbytes(rng.choice((9, 900))) for key in rng.sample(KEYS, rng.choice((1, 200)))}
+            records.update(changed)
+            await storage.write_records(list(changed.items()))
+
+    await write(rng.randint(1, 3))
+    shutil.copytree(kit.folder, copy)
+    if rng.random() < 0.3:
+        await storage.close()
+        storage = await kit.open()
+    await write(rng.randint(0, 3))
+    await storage.close()
+    shutil.copytree(kit.folder, copy, dirs_exist_ok=True, ignore=kit.ignored)
+    kit.folder = copy
+    return records
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_the_second_copy_replaces_the_wal_of_the_first(sqlite_kit, seed):
+    sqlite_kit.ignored = None
+    records = await copy_twice(sqlite_kit, random.Random(seed))
+    storage = await sqlite_kit.open()
+    await storage.scrub(no_pause)
+    assert await storage.load(KEYS) == records
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_the_leftover_wal_of_an_earlier_release_is_named(sqlite_kit, seed):
+    """Releases up to 0.5.0 leave no WAL at a clean stop."""
+    sqlite_kit.ignored = shutil.ignore_patterns(WAL)
+    records = await copy_twice(sqlite_kit, random.Random(seed))
+    before = (sqlite_kit.folder / datafile.FILE).read_bytes()
+    for _ in range(2):
+        with pytest.raises(StorageError, match=f"{WAL} does not fit") as refused:
+            await sqlite_kit.open()
+        assert refused.type is StorageError, "neither a mark nor a rejoin may follow"
+    assert (sqlite_kit.folder / datafile.FILE).read_bytes() == before
+    (sqlite_kit.folder / WAL).unlink()
+    assert await (await sqlite_kit.open()).load(KEYS) == records
