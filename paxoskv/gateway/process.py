@@ -11,6 +11,7 @@ from paxoskv.client.client import Client
 from paxoskv.gateway.service import Gateway, Settings
 from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.server.monitoring.logs import Log, NodeLog
+from paxoskv.wire.net import systemd
 
 _YOUNG_OBJECTS: Final = 50_000
 """Objects between collections. Python's 700 would scan the operations in flight several times each."""
@@ -31,6 +32,7 @@ class _ClientLog(logging.Handler):
 async def serve(client: Client, settings: Settings, log_level: str, stop_with_stdin: bool) -> int:
     """Run one gateway in this process, and return the exit code. Raises ConfigurationError."""
     loop, stop_wanted, log = asyncio.get_running_loop(), asyncio.Event(), NodeLog("gateway", log_level)
+    exit_code = 0
 
     def on_stdin() -> None:
         if not os.read(sys.stdin.fileno(), 4096):
@@ -46,9 +48,15 @@ async def serve(client: Client, settings: Settings, log_level: str, stop_with_st
         gc.freeze()
         gc.set_threshold(_YOUNG_OBJECTS)
         log.info("ready", pid=os.getpid())
+        systemd.report_ready("started")
+
+    def on_signal(number: int) -> None:
+        nonlocal exit_code
+        exit_code = systemd.exit_code_after(number)
+        stop_wanted.set()
 
     for number in shutdown_signals():
-        loop.add_signal_handler(number, stop_wanted.set)
+        loop.add_signal_handler(number, on_signal, number)
     if stop_with_stdin:
         loop.add_reader(sys.stdin.fileno(), on_stdin)
     loop.set_exception_handler(on_defect)
@@ -59,4 +67,4 @@ async def serve(client: Client, settings: Settings, log_level: str, stop_with_st
         await Gateway(client, settings, log).run(stop_wanted, on_ready)
     finally:
         log.flush()
-    return 0
+    return exit_code

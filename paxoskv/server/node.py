@@ -244,7 +244,8 @@ class Node:
             "features": list(self.cluster.features),
             "epoch": context.config.epoch,
             "state": "refused" if refusal else "joining" if self.peers.is_joining else "ready",
-            "refusal": refusal or None,
+            "refusal": refusal and refusal.reason,
+            "refusal_kind": refusal and refusal.kind,
             "joining": self.peers.is_joining,
             "incarnation": storage.incarnation,
             "client": str(addresses.client),
@@ -285,5 +286,6 @@ class Node:
             "kept": registry.reported_commits(link.target.id),
             "votes": link.target.id in registry.voters,
             "reason": link.reason,
+            "cause": msgspec.structs.asdict(link.cause),
             "clock_offset_s": self.context.clocks.offset_s(link.target.id),
         }

@@ -67,6 +67,8 @@ class MemberList(Struct, frozen=True):
     """The nodes that hold up the move because they are unreachable or stuck. Releases up to 0.3.0 do not say."""
     waiting_reason: str = ""
     """What is wrong with them, and what the operator can do."""
+    margin_reason: str = ""
+    """What lowers `tolerated_failures` without showing in the members' states. Releases up to 0.5.0 do not say."""
 
 
 class Remove(Struct, frozen=True, tag="remove"):

@@ -23,6 +23,7 @@ from paxoskv.wire import checksums, framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.lock_queue import Ask, Place
+from paxoskv.wire.peer_refusal import Incompatible, Refusal
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 from paxoskv.wire.vitals import Vitals
 
@@ -57,7 +58,7 @@ _NodeId = Annotated[int, Meta(gt=0, lt=256)]
 _Ballot = Annotated[int, Meta(ge=0, lt=2**62)]
 
 
-class Refused(ProtocolError):
+class Refused(Incompatible):
     """The peer closed the connection with GOODBYE. The message is the peer's reason."""
 
     witness: "PeerHello | None" = None
@@ -259,13 +260,17 @@ def pack_hello(hello: PeerHello) -> bytes:
     return checksums.pack_sealed((PEER_HELLO, VERSIONS.newest, VERSIONS.oldest, *msgspec.structs.astuple(hello)))
 
 
-def pack_goodbye(error: ProtocolError, witness: PeerHello | None = None) -> bytes:
-    """Encode ``[GOODBYE, reason]``, or for the refusal of a disk ``[GOODBYE, reason, is_id_taken, PeerHello]``."""
+def pack_goodbye(error: ProtocolError, witness: PeerHello | None = None, with_kind: bool = False) -> bytes:
+    """Encode ``[GOODBYE, reason]``, or for the refusal of a disk ``[GOODBYE, reason, is_id_taken, PeerHello]``.
+
+    `with_kind` appends the error's `Refusal`, after a PeerHello that may be nil. The recipient needs `REFUSAL_KINDS`.
+    """
     if str(error) == _NOT_A_PEER:  # Probably a client with the wrong port, which accepts no third field.
         return framing.pack((GOODBYE, _NOT_A_PEER))
-    if witness is None:
-        return checksums.pack_sealed((GOODBYE, str(error)))
-    return checksums.pack_sealed((GOODBYE, str(error), isinstance(error, IdTaken), witness))
+    fields = (GOODBYE, str(error), isinstance(error, IdTaken), witness)
+    if with_kind and isinstance(error, Incompatible):
+        return checksums.pack_sealed((*fields, error.refusal))
+    return checksums.pack_sealed(fields[:2] if witness is None else fields)
 
 
 def _parse_goodbye(body: tuple[Any, ...]) -> ProtocolError:
@@ -275,8 +280,10 @@ def _parse_goodbye(body: tuple[Any, ...]) -> ProtocolError:
     if reason.startswith("the peer speaks version"):
         reason = f"{reason}; {_UPGRADE}"  # Nodes without negotiation name no remedy.
     refused = IdTaken(reason) if body[2:3] == (True,) else Refused(reason)
-    if len(body) > 3:
+    if len(body) > 3 and body[3] is not None:
         refused.witness = validate(body[3], PeerHello, "peer GOODBYE")
+    if len(body) > 4:
+        refused.refusal = validate(body[4], Refusal, "peer GOODBYE")
     return refused
 
 

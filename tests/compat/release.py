@@ -28,6 +28,8 @@ FOURTH = "48a5a3c1"
 """Version 0.3.0."""
 FIFTH = "88b8b88a"
 """Version 0.4.0."""
+SIXTH = "f28f7cd0"
+"""Version 0.5.0."""
 COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")

@@ -8,7 +8,6 @@ import sys
 
 import pytest
 from harness.deployment import (
-    ACCOUNT,
     BUDGET,
     COMPOSE,
     CONFIG_MAP,
@@ -18,8 +17,6 @@ from harness.deployment import (
     HEADLESS,
     IMAGE_VARIABLES,
     POD,
-    ROLE,
-    ROLE_BINDING,
     SERVICE,
     STATEFUL_SET,
     UNIT,
@@ -166,16 +163,13 @@ def test_the_manifest_separates_the_pods_keeps_clients_on_one_and_lets_hosts_dra
     assert BUDGET["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
 
 
-def test_pods_wait_until_it_is_safe_to_stop_and_may_read_only_their_own_set():
+def test_pods_wait_until_it_is_safe_to_stop_for_at_most_an_hour_and_get_no_token():
     spec, [container] = POD["spec"], POD["spec"]["containers"]
     assert {"name": "PAXOSKV_STOP_WHEN_SAFE", "value": "1"} in container["env"]
-    assert (spec["terminationGracePeriodSeconds"], spec["shareProcessNamespace"]) == (7 * 86400, True)
+    assert (spec["terminationGracePeriodSeconds"], spec["shareProcessNamespace"]) == (3600, True)
     for probe in ("startupProbe", "livenessProbe"):
         assert container[probe]["terminationGracePeriodSeconds"] == 30
-    assert spec["serviceAccountName"] == ACCOUNT["metadata"]["name"] == ROLE_BINDING["subjects"][0]["name"]
-    assert ROLE_BINDING["roleRef"]["name"] == ROLE["metadata"]["name"]
-    [rule] = ROLE["rules"]
-    assert (rule["resourceNames"], rule["verbs"]) == ([STATEFUL_SET["metadata"]["name"]], ["get"])
+    assert spec["automountServiceAccountToken"] is False
 
 
 def test_data_survives_when_each_pod_in_turn_loses_its_volume(hosts):

@@ -119,7 +119,7 @@ def hosts(hosts):
     return hosts
 
 
-INSTALL = ("deploy", r"^(install|sed|systemctl enable) ")
+INSTALL = ("deploy", r"^(install|sed|systemctl enable) (?!.*/mnt/)")
 
 
 def on_machine(hosts, host, lines):
@@ -267,7 +267,7 @@ def test_compose_services_are_healthy_only_with_a_quorum(hosts):
     backup=("backup", r"^paxoskv (backup |compact|restore .*--dry-run)"),
     restore=("backup", r"^paxoskv restore [\w.]+$"),
     start_over=("backup", r"^paxoskv (restore --abandon|delete )"),
-    copy=("backup", r"^paxoskv (export|import) "),
+    copy=("backup", r"^paxoskv (export|import) config"),
     salvage=("recover", r"^paxoskv salvage data/"),
 )
 def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
@@ -302,6 +302,33 @@ def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
     for line in steps.copy:
         hosts.run(line)
     assert "no" in hosts.run("paxoskv get staging/debug")
+
+
+@follows(
+    cluster=("deploy", r"^paxoskv cluster "),
+    scratch=("backup", r"^paxoskv cluster "),
+    export=("backup", r"--endpoints 127"),
+    copy_back=("backup", r"^paxoskv import orders"),
+)
+def test_one_prefix_is_restored_into_a_cluster_that_is_in_use(steps, hosts, capfd):
+    start_local_cluster(hosts, *steps.cluster)
+    hosts.run("for key in orders/1 orders/2 other; do paxoskv put $key old; done; paxoskv backup monday.backup")
+    hosts.run("paxoskv delete orders/1; paxoskv put orders/2 new; paxoskv put other new")
+    hosts.run("paxoskv import monday.backup", code=2)
+    assert "is a backup, not an export" in capfd.readouterr().err
+
+    [scratch] = steps.scratch
+    node = hosts.start(1, scratch.replace("7800", str(hosts.base + 3)), {}, stdout=subprocess.PIPE)
+    assert any("PAXOSKV_ENDPOINTS=" in output for output in node.stdout)
+    for line in steps.export:
+        hosts.run(line.replace(":7801", ":7404"), variables={})
+    hosts.run(*steps.copy_back)
+    assert hosts.run("for key in orders/1 orders/2 other; do paxoskv get $key; echo; done").split() == [
+        "old",
+        "new",
+        "new",
+    ]
+    hosts.stop(0, 1)
 
 
 @follows(

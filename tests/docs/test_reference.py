@@ -11,6 +11,7 @@ from paxoskv.cli import main
 from paxoskv.core.errors import PaxosKVError, all_errors
 from paxoskv.paxos.messages import Message
 from paxoskv.server import config
+from paxoskv.server.monitoring.advice import REFUSALS
 from paxoskv.server.monitoring.findings import KINDS
 
 CONFIGURATION = "docs/reference/configuration.md"
@@ -24,6 +25,12 @@ def test_the_table_of_findings_matches_the_code() -> None:
     rows = ["| Kind | Severity | Meaning | Remedy |", "| --- | --- | --- | --- |"]
     rows += [f"| `{name}` | {kind.severity} | {kind.meaning} | {kind.remedy} |" for name, kind in KINDS.items()]
     assert_generated("docs/guides/troubleshoot.md", "findings", "\n".join(rows))
+
+
+def test_the_table_of_refusals_matches_the_code() -> None:
+    rows = ["| Kind | Cause | Remedy |", "| --- | --- | --- |"]
+    rows += [f"| `{name}` | {each.cause} | {each.remedy} |" for name, each in REFUSALS.items()]
+    assert_generated("docs/guides/troubleshoot.md", "refusals", "\n".join(rows))
 
 
 def test_every_error_has_its_own_description_and_code() -> None:

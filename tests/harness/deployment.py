@@ -31,7 +31,7 @@ DOCKERFILE = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")
 IMAGE_VARIABLES = dict(re.findall(r"^ENV (PAXOSKV_\w+)=(.*)", DOCKERFILE, re.MULTILINE))
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
 _OBJECTS = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
-CONFIG_MAP, HEADLESS, SERVICE, BUDGET, ACCOUNT, ROLE, ROLE_BINDING, STATEFUL_SET = _OBJECTS
+CONFIG_MAP, HEADLESS, SERVICE, BUDGET, STATEFUL_SET = _OBJECTS
 POD = STATEFUL_SET["spec"]["template"]
 [CONTAINER] = POD["spec"]["containers"]
 MOUNTS = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}

@@ -35,6 +35,8 @@ class Systemd:
                 case ["systemctl", "disable", "--now", *units]:
                     self._enabled.difference_update(units)
                     self._stop(units)
+                case ["systemctl", "disable", *units]:
+                    self._enabled.difference_update(units)
                 case ["systemctl", "stop", *units]:
                     self._stop(units)
                 case words:

@@ -191,28 +191,48 @@ def test_hosts_with_one_node_are_replaced_while_running_lost_and_reused(network,
         assert site.change(APPLY) == [4, 5, 6]
 
 
+def grow_to_three_nodes_per_host(site):
+    for name in NAMES:
+        site.wait_until_safe(name)
+        site.on(name, example(GUIDE, "systemctl disable --now"))
+    site.wait_until_safe("host-a")
+
+    file = site.app.directory / "cluster.toml"
+    text = file.read_text().replace("epoch = 1\n", example(GUIDE, "epoch = 2"))
+    for node, (name, digit) in enumerate([(name, digit) for name in NAMES for digit in "23"], 4):
+        entry = example(GUIDE, "[[nodes]]").replace("id = 4", f"id = {node}").replace("host-a", name)
+        text += "\n" + re.sub(r"(?<=7[456]0)2", digit, entry)
+    file.write_text(text)
+    site.has_one_node = False
+    for name in NAMES:
+        site.install(name)
+    assert f"`{APPLY}`" in read_page(GUIDE).partition("## Add nodes to each host")[2]
+    assert site.change(APPLY) == [*range(1, 10)]
+    listed = json.loads(site.check("paxoskv member list --json"))["members"]
+    assert {round(each["share"], 2) for each in listed} == {0.33}
+
+
+def test_hosts_go_back_to_one_node(network):
+    site = Site(network, has_one_node=True)
+    with site.load():
+        grow_to_three_nodes_per_host(site)
+        assert site.change(*commands(example(GUIDE, "member remove 4"))) == [1, 2, 3]
+        for name in NAMES:
+            processes = site.machines[name].processes
+            assert [processes.pop(f"paxoskv@{port}").wait(60) for port in (7402, 7403)] == [0, 0]
+            site.on(name, example(GUIDE, "systemctl disable paxoskv@7402"))
+        for name in NAMES:
+            site.wait_until_safe(name)
+            site.on(name, example(GUIDE, "systemctl stop paxoskv.target\n"))
+            site.on(name, example(GUIDE, "systemctl start paxoskv.target\n"))
+            assert [*site.machines[name].processes] == ["paxoskv@7401"]
+        site.wait_until_safe("host-a")
+
+
 def test_hosts_grow_from_one_node_to_three_and_the_first_is_replaced(network):
     site = Site(network, has_one_node=True)
     with site.load() as slowest_call_s:
-        for name in NAMES:
-            site.wait_until_safe(name)
-            site.on(name, example(GUIDE, "systemctl disable"))
-        site.wait_until_safe("host-a")
-
-        file = site.app.directory / "cluster.toml"
-        text = file.read_text().replace("epoch = 1\n", example(GUIDE, "epoch = 2"))
-        for node, (name, digit) in enumerate([(name, digit) for name in NAMES for digit in "23"], 4):
-            entry = example(GUIDE, "[[nodes]]").replace("id = 4", f"id = {node}").replace("host-a", name)
-            text += "\n" + re.sub(r"(?<=7[456]0)2", digit, entry)
-        file.write_text(text)
-        site.has_one_node = False
-        for name in NAMES:
-            site.install(name)
-        assert f"`{APPLY}`" in read_page(GUIDE).partition("## Add nodes to each host")[2]
-        assert site.change(APPLY) == [*range(1, 10)]
-        listed = json.loads(site.check("paxoskv member list --json"))["members"]
-        assert {round(each["share"], 2) for each in listed} == {0.33}
-
+        grow_to_three_nodes_per_host(site)
         assert site.replace("host-a", "host-d") == [2, 3, *range(6, 13)]
         assert site.machines["host-a"].exit_codes() == [0, 0, 0]
         site.wait_until_safe("host-b")

@@ -5,7 +5,7 @@ import ctypes
 import os
 
 import pytest
-from compat.release import FIFTH
+from compat.release import FIFTH, SIXTH
 from kubernetes import images
 from kubernetes.containers import ContainerNetwork
 from kubernetes.shell import Shell
@@ -22,8 +22,8 @@ def image():
 
 
 @pytest.fixture(scope="session")
-def released_image():
-    return images.build_release(FIFTH)
+def released_images():
+    return {commit: images.build_release(commit) for commit in (FIFTH, SIXTH)}
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def ipv6():
 
 
 @pytest.fixture
-def network(tmp_path, ipv6, image, released_image):
+def network(tmp_path, ipv6, image, released_images):
     """A network with the host "operator", in which this thread then runs. The builds need the machine's network."""
     (tmp_path / "hosts").mkdir()
     with ContainerNetwork(tmp_path / "hosts", ipv6) as network:

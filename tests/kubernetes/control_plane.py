@@ -13,7 +13,7 @@ from harness.waiting import eventually
 from paxoskv.core.address import Address
 
 PORT = 6443
-NAMESPACE = "default"
+NAMESPACE = "shop"
 
 
 class ControlPlane:
@@ -55,7 +55,7 @@ class ControlPlane:
             "apiVersion": "v1",
             "kind": "Config",
             "current-context": "test",
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin", "namespace": NAMESPACE}}],
             "clusters": [{"name": "test", "cluster": {"server": self._server, "certificate-authority": str(ca)}}],
             "users": [{"name": "admin", "user": {"token": self._token}}],
         }
@@ -69,9 +69,10 @@ class ControlPlane:
             "--service-account-private-key-file=key",
             "--flex-volume-plugin-dir=plugins",  # The controller creates this directory.
         )
-        policy = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
-        eventually(lambda: self.call("PATCH", f"namespaces/{NAMESPACE}", policy))
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        eventually(lambda: self.call("POST", "namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}}))
         eventually(lambda: self.get("configmaps", "kube-root-ca.crt"), timeout_s=120)
+        eventually(lambda: self.get("serviceaccounts", "default"), timeout_s=120)
 
     def _is_ready(self):
         try:

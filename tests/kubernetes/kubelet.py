@@ -225,6 +225,8 @@ class Kubelet:
         """Pairs of a pod and a memory limit with which its container does not start."""
         self.stale_names = set()
         """The pods that keep their present DNS records, as behind a cache."""
+        self.other_namespace = []
+        """The hosts that resolve only the names which include the namespace."""
         self.fewest_running = math.inf
         """The lowest number of running containers since the test last set this."""
         self.pool = ThreadPoolExecutor(8)
@@ -311,5 +313,8 @@ class Kubelet:
                 if endpoint["conditions"]["ready"]:
                     name = f"{endpoint['hostname']}.{service}" if "hostname" in endpoint else service
                     records.append((name, endpoint["addresses"][0]))
+        qualified = [(f"{name}.{NAMESPACE}.svc", address) for name, address in records]
         for host in [self._clients, *[pod.host for name, pod in self.pods.items() if name not in self.stale_names]]:
-            publish_names(host, sorted(records))
+            publish_names(host, sorted(records + qualified))
+        for host in self.other_namespace:
+            publish_names(host, sorted(qualified))

@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 import pytest
+from compat.release import FIFTH
 from harness.manual import example
 from harness.waiting import eventually
 from kubernetes import images
@@ -46,8 +47,8 @@ def members(shell):
     return [] if health["findings"] else health["members"]
 
 
-def test_the_services_of_0_4_0_are_upgraded_and_one_is_replaced(compose, shell, load, image, released_image):
-    compose.source_image = released_image
+def test_the_services_of_0_4_0_are_upgraded_and_one_is_replaced(compose, shell, load, image, released_images):
+    compose.source_image = released_images[FIFTH]
     shell.run(START)
     load.start()
     shell.run(BACK_UP)

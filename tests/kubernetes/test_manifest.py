@@ -7,13 +7,14 @@ import signal
 import time
 
 import pytest
-from compat.release import FIFTH
+from compat.release import FIFTH, SIXTH
+from harness.deployment import BIN
 from harness.downloads import check
 from harness.examples import commands, is_shown, transcript
 from harness.manual import REPOSITORY, example
 from harness.waiting import eventually
 from kubernetes import images
-from kubernetes.control_plane import ControlPlane
+from kubernetes.control_plane import NAMESPACE, ControlPlane
 from kubernetes.kubelet import Kubelet
 from kubernetes.load import Load
 
@@ -21,7 +22,6 @@ PAGE = "docs/guides/kubernetes.md"
 VERSIONS = os.environ.get("KUBERNETES_VERSIONS", "1.33.4 1.34.3").split()
 MANIFEST = "deploy/kubernetes.yaml"
 [IMAGE] = re.findall(r"image: (\S+)", (REPOSITORY / MANIFEST).read_text())
-RELEASED_IMAGE = "paxoskv:released"
 PODS = ["paxoskv-0", "paxoskv-1", "paxoskv-2"]
 WAIT = "kubectl rollout status statefulset/paxoskv"
 HOLD_S = 15
@@ -49,11 +49,11 @@ class Cluster:
         self.load.start()
         self.kubelet.fewest_running = 3
 
-    def use_released_manifest(self):
-        """Put the manifest and image of 0.4.0 into the clone, and return the function that undoes this."""
-        path, released = self.shell.directory / MANIFEST, check("git", "show", f"{FIFTH}:{MANIFEST}", cwd=REPOSITORY)
+    def use_released_manifest(self, commit):
+        """Put the manifest and image of a release into the clone, and return the function that undoes this."""
+        path, released = self.shell.directory / MANIFEST, check("git", "show", f"{commit}:{MANIFEST}", cwd=REPOSITORY)
         current = path.read_text()
-        path.write_text(re.sub(r"image: \S+", f"image: {RELEASED_IMAGE}", released))
+        path.write_text(re.sub(r"image: \S+", f"image: {commit}", released))
         return lambda: path.write_text(current)
 
     def edit_manifest(self, old, new):
@@ -109,10 +109,10 @@ def programs(request):
 
 
 @pytest.fixture
-def cluster(programs, network, shell, image, released_image, tmp_path):
+def cluster(programs, network, shell, image, released_images, tmp_path):
     api, clients = ControlPlane(programs, network.hosts["operator"]), network.add_host("clients")
     (directory := tmp_path / "pods").mkdir()
-    with Kubelet(api, network, directory, {IMAGE: image, RELEASED_IMAGE: released_image}, clients) as kubelet:
+    with Kubelet(api, network, directory, {IMAGE: image, **released_images}, clients) as kubelet:
         real = f'exec {programs / "kubectl"} --kubeconfig={api.kubeconfig} "$@"'
         shell.add_program("kubectl", f'[ "$1" = exec ] || {real}\n{shell.serve(kubelet.exec)}')
         for _ in PODS:
@@ -144,7 +144,7 @@ def test_a_cluster_is_created_restarted_deleted_and_brought_back(cluster):
 
 def test_the_manifest_of_0_4_0_loses_its_quorum_in_a_rollout_with_a_pod_down(cluster):
     """This shows that the next test can fail."""
-    cluster.use_released_manifest()
+    cluster.use_released_manifest(FIFTH)
     cluster.deploy()
     cluster.break_pod("paxoskv-0")
     cluster.run(set_memory("2Gi"))
@@ -226,8 +226,9 @@ def test_drains_wait_for_each_other_and_for_a_pod_that_is_ready_but_cannot_stand
         DELETE,
         "kubectl delete statefulset/paxoskv --cascade=foreground",
         "kubectl scale statefulset/paxoskv --replicas=0",
+        f"kubectl delete namespace {NAMESPACE}",
     ],
-    ids=["the manifest", "the set", "its replicas"],
+    ids=["the manifest", "the set", "its replicas", "the namespace"],
 )
 def test_deleting_ends_although_a_pod_is_down_and_a_rollout_waits(cluster, command):
     cluster.deploy()
@@ -237,6 +238,28 @@ def test_deleting_ends_although_a_pod_is_down_and_a_rollout_waits(cluster, comma
     cluster.load.finish()
     cluster.run(command)
     cluster.check_gone()
+
+
+def test_deleting_the_namespace_of_a_healthy_cluster_ends(cluster):
+    cluster.deploy()
+    cluster.finish()
+    cluster.run(f"kubectl delete namespace {NAMESPACE} --timeout=3m")
+    cluster.check_gone()
+
+
+def test_a_client_in_another_namespace_reaches_every_node_once_they_advertise_qualified_names(cluster, network):
+    def back_up():
+        command = ["backup", "--json", "--timeout=2", f"--endpoints=paxoskv.{NAMESPACE}.svc:7401", "new.backup"]
+        return json.loads(host.check(BIN / "paxoskv", *command))["atomic"]
+
+    cluster.kubelet.other_namespace.append(host := network.add_host("elsewhere"))
+    cluster.deploy()
+    assert not back_up()
+    cluster.run(example(PAGE, "paxoskv-nodes.shop.svc:7401'"))
+    cluster.wait_for_members(1, 2, 3)
+    assert back_up()
+    cluster.run("kubectl exec paxoskv-0 -- paxoskv health --without paxoskv-2")
+    cluster.finish()
 
 
 def test_sigint_stops_a_pod_that_waits(cluster):
@@ -320,8 +343,34 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
     assert (cluster.shell.directory / "monday.backup").stat().st_mode & 0o077 == 0
 
 
+def test_a_cluster_of_0_5_0_adopts_the_manifest_and_then_needs_no_account(cluster, image):
+    use_current_manifest = cluster.use_released_manifest(SIXTH)
+    cluster.deploy()
+    use_current_manifest()
+    cluster.run(example(PAGE, "paxoskv status"))
+    assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
+    assert cluster.run(example(PAGE, "serviceaccount,role")).count("deleted") == 3
+
+    before = cluster.uids()
+    cluster.run("kubectl delete pod --all")
+    cluster.run(WAIT)
+    assert set(before.values()).isdisjoint(cluster.uids().values())
+    cluster.finish()
+    cluster.run(f"kubectl delete namespace {NAMESPACE} --timeout=3m")
+
+
+def test_the_manifest_of_0_5_0_works_with_the_new_image(cluster, image):
+    cluster.use_released_manifest(SIXTH)
+    cluster.deploy()
+    cluster.edit_manifest(f"image: {SIXTH}", f"image: {IMAGE}")
+    cluster.run(DEPLOY)
+    assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
+    cluster.finish()
+    cluster.run(f"kubectl delete namespace {NAMESPACE} --timeout=3m")
+
+
 def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, image):
-    use_current_manifest = cluster.use_released_manifest()
+    use_current_manifest = cluster.use_released_manifest(FIFTH)
     cluster.deploy()
     cluster.run(BACK_UP)
     use_current_manifest()

@@ -23,7 +23,7 @@ INSTALL, *SET_UP = commands(example("docs/guides/deploy.md", "python3 -m venv /o
 """The guide's commands for each machine. The first takes minutes under emulation, so it runs in a chroot."""
 
 _SUITE, _PYTHON = "trixie", "3.13"
-_GUEST_PACKAGES = "systemd-sysv,udev,kmod,iproute2,python3-venv,linux-image-cloud-amd64"
+_GUEST_PACKAGES = "systemd-sysv,udev,kmod,iproute2,rsync,python3-venv,linux-image-cloud-amd64"
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux2014_x86_64")
 _SOURCES = ("paxoskv", "deploy", "pyproject.toml", "setup.py", "README.md", "LICENSE")
 # These slow down the boot, or would take the console from the tests' shell.

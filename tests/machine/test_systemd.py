@@ -6,11 +6,13 @@ be too slow. The tests share the machine and run in order, as an operator would 
 
 import contextlib
 import re
+import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from harness.deployment import BIN
+from harness.deployment import BIN, DEPLOY
 from harness.examples import commands
 from harness.manual import example, read_page
 from machine.clients import connect, wait_for_reply
@@ -36,9 +38,25 @@ def show(machine, unit, *properties):
     return tuple(shown[name] for name in properties)
 
 
+class Peers(contextlib.ExitStack):
+    def __init__(self):
+        super().__init__()
+        self.processes = []
+
+    @contextlib.contextmanager
+    def frozen(self, count=1):
+        for process in self.processes[:count]:
+            process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for process in self.processes[:count]:
+                process.send_signal(signal.SIGCONT)
+
+
 @pytest.fixture(scope="module")
 def peers():
-    with contextlib.ExitStack() as peers:
+    with Peers() as peers:
         yield peers
 
 
@@ -60,7 +78,7 @@ def machine(image, peers, tmp_path_factory):
             serve = [BIN / "paxoskv", "serve", "--config", "cluster.toml", "--node", name, "--data", name]
             serve += ["--listen-http", f"{ADDRESSES[name]}:7601"]
             log = peers.enter_context((directory / f"{name}.log").open("w"))
-            peers.enter_context(running(*with_hosts, *serve, cwd=directory, stderr=log))
+            peers.processes.append(peers.enter_context(running(*with_hosts, *serve, cwd=directory, stderr=log)))
 
         follow(machine, commands(example(GUIDE, "systemctl enable --now paxoskv")))
         wait_for_reply("SET", "greeting", "hello")
@@ -121,6 +139,57 @@ def test_systemd_restarts_a_killed_node(machine):
     assert wait_for_reply("GET", "greeting") == b"hello"
 
 
+def test_a_restart_returns_when_the_node_can_stand_in_for_the_next_one(machine, peers):
+    machine.run("systemctl restart paxoskv")
+    with peers.frozen(), connect() as client:
+        assert client.set("restarted", "yes")
+    assert show(machine, "paxoskv", "StatusText") == ("started",)
+
+
+def test_a_start_returns_although_the_other_nodes_do_not_answer(machine, peers):
+    with peers.frozen(2):
+        machine.run("systemctl restart paxoskv")
+        assert show(machine, "paxoskv", "StatusText")[0].startswith("started with a problem")
+    assert wait_for_reply("GET", "greeting") == b"hello"
+
+
+def test_a_restart_fails_if_the_peers_refuse_the_node(machine):
+    file, drop_in = "/etc/paxoskv/cluster.toml", "/etc/systemd/system/paxoskv.service.d"
+    machine.run(f"cp {file} /root/good.toml && printf '[limits]\\nkey_bytes_max = 2000\\n' >>{file}")
+    # The emulated machine has a much longer limit than systemd's default.
+    machine.run(f"mkdir -p {drop_in} && printf '[Service]\\nTimeoutStartSec=90\\n' >{drop_in}/limit.conf")
+    machine.run("systemctl daemon-reload && ! systemctl restart paxoskv")
+    assert "event=refused" in machine.run(WARNINGS)
+    machine.run(f"cp /root/good.toml {file} && rm {drop_in}/limit.conf")
+    machine.run("systemctl daemon-reload && systemctl restart paxoskv")
+
+
+def test_systemd_restarts_a_node_and_a_gateway_after_sighup(machine):
+    header = (DEPLOY / "paxoskv-gateway.service").read_text().replace("APPLICATION_USER", "root")
+    header = re.sub(r"(?<=PAXOSKV_ENDPOINTS=)\S+", "paxoskv-0:7401", header)
+    follow(machine, re.findall(r"^#   (.*)", header, re.MULTILINE))
+    for unit in ("paxoskv", "paxoskv-gateway"):
+        machine.run("test -S /run/paxoskv-gateway/redis.sock")
+        machine.run(f"systemctl kill --kill-whom=main --signal=HUP {unit}")
+        wait_for(lambda unit=unit: show(machine, unit, "ActiveState", "NRestarts") == ("active", "1"))
+    machine.run("systemctl disable --now paxoskv-gateway")
+    assert wait_for_reply("GET", "greeting") == b"hello"
+
+
+def test_with_the_stop_gate_a_restart_waits_for_a_node_that_is_down(machine, peers):
+    follow(machine, commands(example(GUIDE, "stop-when-safe.conf")))
+    [before] = show(machine, "paxoskv", "MainPID")
+    with peers.frozen():
+        machine.run("systemctl restart --no-block paxoskv")
+        time.sleep(40)  # Longer than the unit's own time limit.
+        assert show(machine, "paxoskv", "ActiveState", "MainPID") == ("deactivating", before)
+        assert wait_for_reply("SET", "waiting", "yes")
+    wait_for(lambda: show(machine, "paxoskv", "ActiveState") == ("active",))
+    assert "stop allowed" in machine.run("journalctl -u paxoskv")
+    machine.run("rm /etc/systemd/system/paxoskv.service.d/stop-when-safe.conf")
+    machine.run("systemctl daemon-reload && systemctl restart paxoskv")
+
+
 def test_the_guides_command_for_sigint_stops_the_node_until_it_is_started(machine):
     command = "systemctl kill --kill-whom=main --signal=SIGINT paxoskv"
     assert f"`{command}`" in read_page(GUIDE)
@@ -136,12 +205,19 @@ def test_the_node_moves_to_another_volume_only_with_its_data(machine):
     assert wait_for_reply("GET", "greeting") == b"hello"
     assert "overrides data = '/mnt/ssd/paxoskv/data'" in machine.run(WARNINGS)
 
-    follow(machine, commands(example(GUIDE, "RequiresMountsFor")))
-    machine.run("systemctl restart paxoskv")
+    install_drop_in = commands(example(GUIDE, "RequiresMountsFor"))
+    follow(machine, install_drop_in)
+    machine.run("! systemctl restart paxoskv")
     wait_for(lambda: show(machine, "paxoskv", "ActiveState", "ExecMainStatus") == ("failed", "3"))
-    follow(machine, commands(example(GUIDE, "mv -T")))
+    machine.run("rm -r /mnt/ssd /etc/systemd/system/paxoskv.service.d/local.conf")
+    machine.run("systemctl daemon-reload && systemctl start paxoskv")
+
+    follow(machine, commands(example(GUIDE, "install -d")))
+    wait_for_reply("SET", "copied", "twice")
+    follow(machine, [*commands(example(GUIDE, "mv -T")), *install_drop_in, "systemctl start paxoskv"])
+    assert wait_for_reply("GET", "copied") == b"twice"
     assert wait_for_reply("GET", "greeting") == b"hello"
-    assert machine.run(WARNINGS).count("overrides") == 1
+    assert machine.run(WARNINGS).count("overrides") == 2
 
 
 def test_the_node_starts_at_boot_with_a_qualified_host_name(machine):
@@ -153,7 +229,7 @@ def test_the_node_starts_at_boot_with_a_qualified_host_name(machine):
 
 def test_a_node_with_a_damaged_directory_stays_down_and_logs_the_error(machine):
     machine.run("systemctl stop paxoskv && truncate --size 0 /mnt/ssd/paxoskv/data/paxoskv.db")
-    machine.run("systemctl start paxoskv")
+    machine.run("! systemctl start paxoskv")
     wait_for(lambda: show(machine, "paxoskv", "ExecMainStatus") == ("3",))
     # A unit that is about to be restarted is "activating".
     wait_for(lambda: show(machine, "paxoskv", "ActiveState", "SubState", "NRestarts") == ("failed", "failed", "0"))
@@ -170,7 +246,16 @@ def test_the_target_starts_and_stops_several_nodes(machine, peers):
     for port in ports:
         assert wait_for_reply("PING", port=port)
 
+    machine.run("systemctl restart 'paxoskv@*'")
+    for port in ports:
+        with connect(port) as client:
+            assert client.ping()
+
     machine.run("systemctl stop paxoskv.target")
     for port in ports:
         assert show(machine, f"paxoskv@{port}", "ActiveState", "Result") == ("inactive", "success")
         machine.run(f"test -s /var/lib/paxoskv/{port}/paxoskv.db")
+
+    machine.run("systemctl start paxoskv@7401")
+    follow(machine, commands(example(HOSTS_GUIDE, "systemctl disable paxoskv@7402")))
+    assert machine.run("ls /etc/systemd/system/paxoskv.target.wants") == "paxoskv@7401.service"

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import astuple, replace
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.wire import client, framing, peer
+from paxoskv.wire import checksums, client, framing, peer, peer_refusal
 
 PEER = peer.PeerHello("paxos", "c", 1, 2, 1, 7, "disk", 0, True, (1, 2, 3), 1024, 1 << 20, "ab12", ("future",))
 NODE = client.NodeHello("c", 1, 1024, 2048, "ab12", (client.CLUSTER_ID,))
@@ -52,3 +52,14 @@ def test_a_peer_version_mismatch_names_the_remedy(body: tuple[object, ...]) -> N
 def test_invalid_fields_are_refused(change: dict[str, object]) -> None:
     with pytest.raises(ProtocolError, match="malformed peer HELLO"):
         peer.parse_hello(framing.unpack(peer.pack_hello(replace(PEER, **change))[framing.LENGTH_BYTES :]))
+
+
+@pytest.mark.parametrize("witness", [None, PEER])
+def test_a_goodbye_has_the_kind_of_refusal_only_for_a_peer_that_understands_it(witness) -> None:
+    error = peer.IdTaken("another disk", peer_refusal.DIFFERENT_DISK, 3)
+    for with_kind, expected in ((True, error.refusal), (False, peer_refusal.Refusal())):
+        body = checksums.unpack_sealed(peer.pack_goodbye(error, witness, with_kind)[framing.LENGTH_BYTES :])
+        with pytest.raises(peer.Refused, match="another disk") as refused:
+            peer.parse_hello(body)
+        assert (refused.value.refusal, refused.value.witness) == (expected, witness)
+    assert len(body) == (4 if witness else 2), "release 0.5.0 takes any fourth field for a handshake"

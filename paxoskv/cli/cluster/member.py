@@ -23,7 +23,8 @@ from paxoskv.core.cluster.map import NODE_ID_MAX, PREFERRED, SPREAD
 from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.core.slots import SLOTS
-from paxoskv.server.monitoring.findings import name_nodes
+from paxoskv.server.monitoring.findings import printable
+from paxoskv.server.monitoring.view import name_nodes
 from paxoskv.wire.members import ApplyFile, ChangeReply, MapChange, MemberList, Remove, Replace, SetReplicas, SetRouting
 
 T = TypeVar("T")
@@ -400,6 +401,8 @@ def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
         click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
     spare = found.tolerated_failures
     health = f"further failures tolerated: {spare}" if spare >= 0 else "some keys have no quorum"
+    if found.margin_reason:
+        health += f", while {printable(found.margin_reason)}"
     routing = f"routing: {found.routing}; " if found.routing not in (None, PREFERRED) else ""
     click.echo(f"map epoch {found.epoch}; replicas: {found.replicas or 'all'}; {routing}{health}")
     if found.waiting_reason:

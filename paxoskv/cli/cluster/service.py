@@ -8,6 +8,7 @@ from typing import NoReturn
 import click
 
 from paxoskv.wire.net.journald import prefix_standard_streams
+from paxoskv.wire.net.systemd import exit_code_after
 
 
 class ServiceCommand(click.Command):
@@ -29,4 +30,4 @@ def exit_now(number: int, frame: FrameType | None) -> NoReturn:
     """Handle a shutdown signal that arrives before the service has started."""
     # SystemExit could be swallowed during an import, for example in a weakref callback, and the service would keep
     # running.
-    os._exit(0)
+    os._exit(exit_code_after(number))

@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import BinaryIO, Final, NamedTuple
 
+from paxoskv.backup.file import MAGIC
 from paxoskv.cli.data.keys import escaped
 from paxoskv.cli.data.progress import ProgressLine, count_keys
 from paxoskv.core.errors import BadRequest, OutOfLimits
@@ -59,7 +60,12 @@ class ImportInput:
 
     def _read_as_utf8(self, stream: BinaryIO) -> Iterator[bytes]:
         """Yield the input in blocks. It may also be UTF-16, which Windows PowerShell writes, or UTF-32."""
-        head = stream.read(4)
+        head = stream.read(len(MAGIC))
+        if head == MAGIC:
+            raise BadRequest(
+                f"{self._name} is a backup, not an export. Use `paxoskv restore`, or for only some of its keys, see "
+                '"Restore one prefix" (docs/guides/backup.md in the paxoskv source)'
+            )
         encoding = json.detect_encoding(head)
         blocks = itertools.chain([head], iter(lambda: stream.readline(_BLOCK_BYTES), b""))
         if encoding.startswith("utf-8"):

@@ -15,7 +15,8 @@ from paxoskv.core.errors import ConfigurationError, ProtocolError
 from paxoskv.server.auth.reload import Reloader
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.repeats import Repeats
-from paxoskv.wire import client, framing, peer
+from paxoskv.wire import client, framing, peer, peer_refusal
+from paxoskv.wire.peer_refusal import Incompatible
 from paxoskv.wire.security.node_certificate import NodeCertificate, PeerIdentity, Role
 from paxoskv.wire.security.tls_stream import TlsStream
 
@@ -118,9 +119,11 @@ class NodeTls:
         names = [name for kind, name in alternatives if kind == "URI"]
         identity = PeerIdentity(cluster, node, address)
         if not identity.is_among(names):
-            raise ProtocolError(
+            raise Incompatible(
                 f"the certificate belongs to another cluster or node: it names {framing.shown(names)}, not "
-                f"{' or '.join(identity.uris)}; issue one with `paxoskv certs`"
+                f"{' or '.join(identity.uris)}; issue one with `paxoskv certs`",
+                peer_refusal.WRONG_CERTIFICATE,
+                node,
             )
 
     async def reload_on_change(self) -> None:

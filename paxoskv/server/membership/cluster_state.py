@@ -14,13 +14,14 @@ from typing import Final
 import msgspec
 
 from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
-from paxoskv.core.errors import BadRequest, ProtocolError, StorageError
+from paxoskv.core.errors import BadRequest, StorageError
 from paxoskv.core.features import BASELINE, LOGIN, ON_DEMAND
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import datafile
-from paxoskv.wire import peer
+from paxoskv.wire import peer, peer_refusal
 from paxoskv.wire.members import Candidate
+from paxoskv.wire.peer_refusal import Incompatible
 
 # Names in the storage metadata.
 _ID: Final = "cluster_id"
@@ -97,9 +98,10 @@ class ClusterState:
         """Raise ProtocolError unless a peer that reports this id and these enabled features is compatible."""
         own = self._context.id
         if cluster_id and self.id and cluster_id != self.id:
-            raise ProtocolError(
+            raise Incompatible(
                 f"node {hello.node} has cluster id {cluster_id} and node {own} has {self.id}, so they belong to "
-                "different clusters; check the addresses and data directories in cluster.toml"
+                "different clusters; check the addresses and data directories in cluster.toml",
+                peer_refusal.OTHER_CLUSTER,
             )
         for node, capabilities in ((hello.node, hello.capabilities), (own, self.capabilities)):
             if missing := self._unsupported_by(capabilities, features):
@@ -107,9 +109,11 @@ class ClusterState:
                 # Its handshake ends here, so a removed node would never learn of its removal.
                 is_removed = current.epoch and node <= current.last_id and node not in current.ids
                 remedy = "it was removed from the cluster, so stop" if is_removed else "upgrade paxoskv on"
-                raise ProtocolError(
+                raise Incompatible(
                     f"the cluster uses the feature {min(missing)}, which node {node} does not support; "
-                    f"{remedy} node {node}"
+                    f"{remedy} node {node}",
+                    peer_refusal.REMOVED if is_removed else peer_refusal.OLD_RELEASE,
+                    node,
                 )
 
     def check_candidate(self, candidate: Candidate) -> None:

@@ -16,8 +16,9 @@ from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.first_map import listed_members
 from paxoskv.server.membership.node_lists import NodeLists
 from paxoskv.storage.contract import Storage
-from paxoskv.wire import peer
+from paxoskv.wire import peer, peer_refusal
 from paxoskv.wire.members import ApplyFile
+from paxoskv.wire.peer_refusal import Incompatible
 
 # More than twice the longest pause between a node's connection attempts.
 _APPLICANT_S_MAX: Final = 5.0
@@ -87,9 +88,11 @@ class MapExchange:
             self._forget_applicants()
             if len(self._applicants) <= NODE_ID_MAX:
                 self._applicants[hello.node, hello.epoch, hello.address] = (hello.storage_uuid, context.now())
-            raise ProtocolError(
+            raise Incompatible(
                 f"node {hello.node} is not a member yet; start all new nodes of its cluster.toml, which needs a raised "
-                "epoch, and run `paxoskv member apply` with that file"
+                "epoch, and run `paxoskv member apply` with that file",
+                peer_refusal.NOT_ADMITTED,
+                hello.node,
             )
 
     def record_heartbeat(self, heartbeat: peer.Heartbeat) -> None:
@@ -121,7 +124,11 @@ class MapExchange:
         members = {member.id: member for member in chosen.members}
         has_own_disk = own in members and members[own].disk in self._disk_names
         if not has_own_disk and not self._has_cluster_id(hello):
-            raise ProtocolError(f"the cluster of node {hello.node} does not know the data directory of node {own}")
+            raise Incompatible(
+                f"the cluster of node {hello.node} does not know the data directory of node {own}",
+                peer_refusal.DIFFERENT_DISK,
+                own,
+            )
         if hello.nodes == membership.nodes:
             self._offer(chosen)
         elif membership.joining and has_own_disk and own not in hello.nodes:

@@ -37,6 +37,17 @@ _PROPOSAL_S_MAX: Final = 5.0
 # A restarted node serves clients before its peers have reconnected. A refusal because of a dead node takes this long.
 _RECONNECT_S_MAX: Final = 2.0
 _NO_PROGRESS: Final = MoveProgress(-1, False, 0, 0.0, False)
+# The findings that lower the tolerated failures, although the list shows every member as up and active.
+_UNLISTED_FAULTS: Final = (
+    "replica-differs",
+    "disk-full",
+    "disk-hangs",
+    "certificate-expired",
+    "node-syncing",
+    "node-lagging",
+    "link-broken",
+    "mtu-black-hole",
+)
 
 Planner = Callable[[ClusterMap], Target | None]
 Execute = Callable[[Operation], Awaitable[Result]]
@@ -69,16 +80,18 @@ class Members:
     def describe(self) -> MemberList:
         """Return every member's state."""
         current = self._context.client_addresses.apply(self._context.cluster_map)
+        health = judge(own_view(self._context, self._peers, self._driver))
         return MemberList(
             current.epoch,
             current.replicas,
             current.move is not None,
-            judge(own_view(self._context, self._peers, self._driver)).tolerated_failures,
+            health.tolerated_failures,
             current.shared_zones(),
             [self._describe_member(member) for member in current.members],
             current.routing,
             self.move_watch.wait.nodes,
             self.move_watch.wait.reason,
+            next((each.message for each in health.findings if each.kind in _UNLISTED_FAULTS), ""),
         )
 
     def _describe_member(self, member: Member) -> MemberInfo:
@@ -167,7 +180,7 @@ class Members:
     def _check_idle(self, staying: Collection[int]) -> None:
         current = self._context.cluster_map
         if current.move is not None:
-            remedy = self.move_watch.wait.reason or "`paxoskv member abort` cancels it"
+            remedy = self.move_watch.wait.reason or "`paxoskv member list` shows its progress"
             raise Busy(f"another move is in progress; {remedy}")
         if self._storage.membership.joining or not self._cluster.has_stored_id or self._driver.draining:
             raise Busy(f"node {self._context.id} is starting or stopping")

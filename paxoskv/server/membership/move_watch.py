@@ -8,7 +8,7 @@ from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.server.monitoring.findings import name_nodes
+from paxoskv.server.monitoring.view import name_nodes
 from paxoskv.server.peers.peers import Peers
 
 # A new node needs a moment to start, and a page of a sync can take seconds.

@@ -9,7 +9,7 @@ from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.differences import Difference
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.server.monitoring.findings import name_nodes
+from paxoskv.server.monitoring.view import name_nodes
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.errors import describe_key

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from paxoskv.core.cluster.map import Range
 from paxoskv.core.cluster.quorum import spare_votes
 from paxoskv.server.monitoring.domains import list_domains
-from paxoskv.server.monitoring.findings import KINDS, UNCHECKED_KINDS, Finding, list_findings, name_nodes
-from paxoskv.server.monitoring.view import DOWN, PARTITIONED, REJECTED, UNCHECKED, Report, View
+from paxoskv.server.monitoring.findings import KINDS, UNCHECKED_KINDS, Finding, list_findings
+from paxoskv.server.monitoring.view import DOWN, PARTITIONED, REJECTED, UNCHECKED, Report, View, name_nodes
+from paxoskv.wire import peer_refusal
 from paxoskv.wire.vitals import Condition
 
 # States of the cluster.
@@ -153,8 +154,7 @@ def _would_stall_staged_move(view: View, working: set[int], stopped: Collection[
 
 def _find_outdated(view: View) -> set[int]:
     """Return the members that a peer refuses for lost votes. Not all of them can draw the conclusion and exit."""
-    reasons = [reason for each in view.reports for reason in each.unreachable.values()]
-    return {each.node for each in view.reports if any(f"node {each.node} has lost votes" in text for text in reasons)}
+    return {each.node for each in view.reports if each.refusal == peer_refusal.LOST_VOTES}
 
 
 def _without_lag(view: View) -> View:

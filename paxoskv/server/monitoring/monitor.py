@@ -118,11 +118,11 @@ class Monitor:
                     await link.attempted.wait()
         logged: str | None = None
         while not self._driver.draining:
-            refusal = self._peers.refusal()
-            if refusal != logged:
-                logged = refusal
-                if refusal:
-                    self._log.error("refused", reason=refusal, effect="this node cannot serve requests")
+            reason = refusal.reason if (refusal := self._peers.refusal()) else ""
+            if reason != logged:
+                logged = reason
+                if reason:
+                    self._log.error("refused", reason=reason, effect="this node cannot serve requests")
                 else:
                     log_ready()
             await asyncio.sleep(_INTERVAL_S)

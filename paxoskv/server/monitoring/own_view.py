@@ -4,7 +4,7 @@ from paxoskv.core.cluster.map import Member
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.monitoring.domains import Place
-from paxoskv.server.monitoring.view import DOWN, JOINING, PARTITIONED, READY, REFUSED, Report, View
+from paxoskv.server.monitoring.view import DOWN, JOINING, PARTITIONED, READY, REFUSED, Report, View, blames_peer
 from paxoskv.server.peers.peers import Peers
 from paxoskv.wire.vitals import Vitals
 
@@ -28,11 +28,14 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
     observer = leader if leader in links else context.id
     voters |= (links[observer] - reachable).intersection(peers.registry.voters)
     added = current.move.joining if current.move else ()
+    refusals = {node: link.cause.kind for node, link in peers.links.items() if blames_peer(link.cause, node)}
+    if own_refusal := peers.refusal():
+        refusals[context.id] = own_refusal.kind
 
     def state_of(node: int) -> str:
         if node not in reachable and node not in links[observer]:
-            return PARTITIONED if node in running else DOWN
-        if node == context.id and peers.refusal():
+            return PARTITIONED if node in running else REFUSED if node in refusals else DOWN
+        if node == context.id and own_refusal:
             return REFUSED
         return READY if node in voters and node not in added else JOINING
 
@@ -52,6 +55,7 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
             clock_offset_s=clocks.offset_s(member.id),
             is_time_unknown=clocks.is_unknown_to(member.id),
             is_voting_joiner=member.id in added and member.id in voters,
+            refusal=refusals.get(member.id, ""),
         )
         for member in context.client_addresses.apply(current).members
     ]
@@ -65,4 +69,5 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
         places={member.id: Place.of(peer_address_of(member), member.zone) for member in current.members},
         last_node_id=current.last_id,
         staged_replica_sets=current.staged_replica_sets(),
+        added=added,
     )

@@ -4,12 +4,14 @@ The command line builds a view from the nodes' status reports (`survey`), and a 
 heartbeats (`own_view`). `health.judge` turns a view into a verdict and `findings`.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct, field
 
 from paxoskv.server.monitoring.domains import Place
+from paxoskv.wire import peer_refusal
+from paxoskv.wire.peer_refusal import Refusal
 from paxoskv.wire.vitals import Condition
 
 # States of a member.
@@ -29,11 +31,25 @@ CLOCK_OFFSET_S_MAX: Final = 2.0
 DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
 # A node notices a full disk only when a write fails. Less than this is too little for a checkpoint.
 _FULL_BELOW_BYTES: Final = 4 << 20
+_NAMED_MAX: Final = 8
 
 
 def is_wrong_clock(offset_s: float) -> bool:
     """Whether a clock this far from the cluster time needs the operator's attention."""
     return abs(offset_s) > CLOCK_OFFSET_S_MAX
+
+
+def name_nodes(nodes: Iterable[int]) -> str:
+    """Return "node 1", "nodes 1 and 2", "nodes 1, 2 and 3" and so on."""
+    names = [str(node) for node in sorted(nodes)]
+    if len(names) > _NAMED_MAX:
+        names[_NAMED_MAX - 1 :] = [f"{len(names) - _NAMED_MAX + 1} others"]
+    return f"node {names[0]}" if len(names) == 1 else f"nodes {', '.join(names[:-1])} and {names[-1]}"
+
+
+def blames_peer(cause: Refusal, peer: int) -> bool:
+    """Whether a handshake has failed through the peer's fault. Any new member is refused until it has the map."""
+    return cause.node == peer and cause.kind != peer_refusal.NOT_ADMITTED
 
 
 class Report(Struct, frozen=True):
@@ -54,6 +70,8 @@ class Report(Struct, frozen=True):
     """The move that adds it is unfinished. Its vote can complete a quorum, but it adds no fault tolerance yet."""
     is_indirect: bool = False
     """It did not answer the command, but other members reach it. All else in the report comes from them."""
+    refusal: str = ""
+    """The kind of `wire.peer_refusal` for which a peer refuses it. Other peers may still accept it."""
 
     @property
     def is_running(self) -> bool:
@@ -109,6 +127,8 @@ class View(Struct, frozen=True):
     """The highest node id that the cluster is known to have used."""
     staged_replica_sets: Sequence[Sequence[int]] = ()
     """The replica sets that a staged move adds to `replica_sets` by itself, as soon as its new nodes can vote."""
+    added: Collection[int] = ()
+    """The members that the move in progress adds. They need a moment to start and to connect."""
 
     def lagging(self) -> set[int]:
         """Return the working members that may lack acknowledged writes, by their own report or that of a peer."""
@@ -120,6 +140,11 @@ class View(Struct, frozen=True):
         """Return the members that may hold wrong contents, by any node's comparison of checksums."""
         named = {node for each in self.reports if each.condition for node in each.condition.differing}
         return {each.node for each in self.reports if each.node in named}
+
+    def without_data(self) -> set[int]:
+        """Return the members that are known to run without their latest data directory."""
+        kinds = (peer_refusal.DIFFERENT_DISK, peer_refusal.LOST_VOTES)
+        return {each.node for each in self.reports if each.refusal in kinds}
 
     def lag_keys(self, node: int) -> int | None:
         """Estimate the keys that a lagging Paxos replica has yet to compare or receive. None if nobody knows."""

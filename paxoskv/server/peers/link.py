@@ -28,6 +28,7 @@ from paxoskv.server.peers.outgoing import Outgoing
 from paxoskv.server.peers.path_mtu import PathMtu
 from paxoskv.wire import checksums, peer
 from paxoskv.wire.net.names import Name
+from paxoskv.wire.peer_refusal import Incompatible, Refusal
 
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 2.0
@@ -93,6 +94,8 @@ class PeerLink:
         """Whether one of a series of damaged frames ended the last connection. Reconnecting is then not logged."""
         self.refusal = ""
         """The peer's reason, if it refused the latest handshake."""
+        self.cause = Refusal()
+        """Why the latest handshake failed, whichever side refused it. It has no kind if that is unknown."""
         self.attempted = asyncio.Event()
         """Set once the first connection attempt has succeeded or failed."""
         self.version = 0
@@ -242,7 +245,7 @@ class PeerLink:
         backoff, failures, damage = _BACKOFF_S_MIN, Repeats(), Repeats()
         while True:
             self._wakeup.clear()
-            reason = refusal = ""
+            reason, refusal, cause = "", "", Refusal()
             connection = self._take_spare()
             try:
                 connection = connection or await self._dial()
@@ -254,10 +257,14 @@ class PeerLink:
             except TimeoutError:
                 reason = f"no answer within {_CONNECT_TIMEOUT_S:.0f} s"
             except peer.Refused as error:
-                refusal = str(error)
+                refusal, cause = str(error), error.refusal
                 reason = f"the peer refused: {refusal}"
+                if error.witness is not None and not cause.kind:  # Release 0.5.0 sends a witness, but no kind.
+                    cause = Refusal(node=self._context.id)
                 if isinstance(error, peer.IdTaken):
                     self._host.on_id_taken()
+            except Incompatible as error:
+                reason, cause = str(error), error.refusal
             except ProtocolError as error:
                 reason = str(error)
             except OSError as error:
@@ -265,7 +272,7 @@ class PeerLink:
             finally:
                 if connection is not None and connection is not self._connection:
                     connection.transport.abort()
-            self.refusal = refusal
+            self.refusal, self.cause = refusal, cause
             self.attempted.set()
             was_up = self._connection is not None
             self._connection = None
@@ -358,12 +365,13 @@ class PeerLink:
         try:
             self._host.check_hello(hello, expected=self.target.id)
         except peer.Refused as error:
-            raise ProtocolError(str(error)) from None  # This node refuses the peer, not the reverse.
+            # This node refuses the peer, not the reverse.
+            raise Incompatible(str(error), error.refusal.kind, error.refusal.node) from None
         return version, hello
 
     def _connected(self, hello: peer.PeerHello) -> None:
         self._incarnation, self._unheard_checks = hello.incarnation, None
-        self.capabilities, self.refusal = hello.capabilities, ""
+        self.capabilities, self.refusal, self.cause = hello.capabilities, "", Refusal()
         self.attempted.set()
         if self.state == "silent":
             # The incoming direction is a separate connection and may still be broken.

@@ -16,6 +16,7 @@ from paxoskv.wire import framing, peer
 from paxoskv.wire.checksums import CHECKSUMS, MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import keep_alive
 from paxoskv.wire.paxos import check_result_tables
+from paxoskv.wire.peer_refusal import REFUSAL_KINDS
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 
 _HANDSHAKE_S_MAX: Final = 5.0
@@ -28,6 +29,8 @@ _PARTIAL_FRAME_S: Final = 0.005
 _RECEIPT_S: Final = 0.1
 # How often a handshake that waits for its predecessor to end is checked again.
 _SUCCESSION_POLL_S: Final = 0.01
+# How a TLS connection begins. As a frame's length, this would be over 350 MiB.
+_TLS_HELLO: Final = b"\x16\x03"
 
 
 class PeerListener:
@@ -144,7 +147,7 @@ class PeerConnection(asyncio.Protocol):
         self._remote_host = "?"
         self._timer: asyncio.TimerHandle | None = None
         """The handshake's timeout, and later the end of the interval after a receipt."""
-        self._wants_receipts = False
+        self._wants_receipts = self._wants_refusal_kind = False
         self._has_heartbeat = False
         self._is_held = False
         """Whether the handshake has had to wait for the end of the sender's predecessor."""
@@ -175,6 +178,8 @@ class PeerConnection(asyncio.Protocol):
             self._host.on_data(self._hello.node)
         self._received_bytes += len(data)
         try:
+            if self._received_bytes == len(data) and data.startswith(_TLS_HELLO):
+                raise ProtocolError("the peer uses TLS, and this node does not; give both a certificate, or neither")
             if self._hello is None and not self._is_held:
                 fields, data = self._first_frame.feed(data)
                 if fields:
@@ -225,6 +230,7 @@ class PeerConnection(asyncio.Protocol):
 
     def _handshake(self, hello: peer.PeerHello) -> None:
         assert self._transport is not None
+        self._wants_refusal_kind = REFUSAL_KINDS in hello.capabilities
         self._context.check_certificate(self._transport, hello.node)
         self._claimed_node = hello.node
         try:
@@ -318,7 +324,7 @@ class PeerConnection(asyncio.Protocol):
         if self._transport is not None and not self._transport.is_closing():
             is_about_disk = self._claimed_node and isinstance(error, peer.WrongDisk)
             witness = self._host.hello_for(self._claimed_node) if is_about_disk else None
-            self._write(peer.pack_goodbye(error, witness))
+            self._write(peer.pack_goodbye(error, witness, self._wants_refusal_kind))
             self._transport.close()
 
     def close(self) -> None:

@@ -25,7 +25,7 @@ from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
 from paxoskv.sim.system.loop import DeviceDelay, ProcessLoop, Scheduler
 from paxoskv.storage.contract import Saved, Storage
 from paxoskv.storage.directory import datafile, lost_votes
-from paxoskv.storage.errors import refusal_of_error
+from paxoskv.storage.errors import refusal, refusal_of_error
 
 JOURNAL: Final = "journal"
 WRITES: Final = "writes"
@@ -189,6 +189,12 @@ class SimulatedDirectory(DataDirectory):
     def read_lost_votes(self) -> str | None:
         mark = self.read(lost_votes.FILE, Mark)
         return mark.evidence if mark else None
+
+    async def check_from_disk(self) -> None:
+        await asyncio.sleep(self._drive.delay_s(READS))
+        if not self.has(datafile.FILE):
+            raise refusal(self.path / datafile.FILE, "is missing")
+        self._drive.database.verify(reads_rows=True)
 
     def sync_parent(self) -> None:
         """Do nothing: a drive always has its directory."""

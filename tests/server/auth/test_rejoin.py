@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import shutil
 import uuid
 from datetime import timedelta
@@ -276,6 +277,19 @@ async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp
         cluster.start(2)
         cluster.start(3)
         await settled(kv, 2, 5)
+        assert await read_keys(kv) == expected
+
+
+@pytest.mark.parametrize(("name", "size"), [("paxoskv.db", 5000), ("paxoskv.journal", 5000), ("paxoskv.db", None)])
+async def test_a_node_with_a_truncated_or_missing_file_replaces_itself(tmp_path, name, size):
+    async with cluster_with_users(tmp_path, "paxos", has_tls=True) as (cluster, kv):
+        expected, path = await write_keys(kv, 10), cluster.config.node(3).data / name
+        cluster.stop(3)
+        path.unlink() if size is None else os.truncate(path, size)
+        cluster.start(3)
+        await settled(kv, 1, 2, 4)
+        assert len(list(path.parent.glob("damaged-*/paxoskv.journal"))) == 1
+        cluster.stop(1)
         assert await read_keys(kv) == expected
 
 

@@ -58,6 +58,7 @@ def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
         convert(1)
         assert increment(False) == 1
         assert_refused(ca)
+        eventually(lambda: "the peer uses TLS, and this node does not" in log(2))
         convert(2)
         assert increment(ca) == 2
         assert_refused(False)

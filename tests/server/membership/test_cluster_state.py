@@ -166,7 +166,7 @@ async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) ->
     await cluster.start(1, "a")
     old = await cluster.start(2)
     await eventually_async(old.peers.refusal)
-    assert "upgrade paxoskv on node 2" in old.peers.refusal()
+    assert "upgrade paxoskv on node 2" in old.peers.refusal().reason
 
 
 async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypatch):
@@ -305,7 +305,7 @@ async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_remo
     await eventually_async(lambda: all(node.cluster.features == ("a", "b") for node in nodes[:2]))
     removed = await cluster.start(3, "a")
     await eventually_async(removed.peers.refusal)
-    assert "stop node 3" in removed.peers.refusal()
+    assert "stop node 3" in removed.peers.refusal().reason
 
 
 @pytest.mark.interpreted

@@ -92,3 +92,35 @@ async def test_an_unfinished_restore_is_reported_by_every_node(tmp_path, mode):
         # The probe may know of the restore from a peer's heartbeat, but the metric is the node's own knowledge.
         eventually(lambda: "\npaxoskv_restore_unfinished 1" in get(cluster, "/metrics")[1])
         eventually(lambda: "restore-unfinished" in kinds(json.loads(get(cluster, "/overview.json")[1])["health"]))
+
+
+@pytest.mark.parametrize("has_users", [False, True])
+def test_health_names_the_nodes_that_have_swapped_their_certificates(tmp_path, has_users):
+    def advice():
+        result = CliRunner().invoke(main, ["health", "--json"], env=variables)
+        found = [each for each in json.loads(result.stdout)["findings"] if each["severity"] == "critical"]
+        assert [(each["kind"], each["node"]) for each in found] == [
+            ("no-quorum", None),
+            ("node-refused", 2),
+            ("node-refused", 3),
+        ]
+        return [each["remedy"] for each in found]
+
+    with running_cluster(tmp_path) as cluster:
+        file, variables = str(tmp_path / "cluster.toml"), {"PAXOSKV_ENDPOINTS": ",".join(cluster.endpoints)}
+        assert CliRunner().invoke(main, ["certs", "--config", file]).exit_code == 0
+        if has_users:
+            added = CliRunner().invoke(main, ["user", "add", "root", "--admin"], input="secret\n", env=variables)
+            assert added.exit_code == 0
+            variables |= {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "secret"}
+            eventually(
+                lambda: CliRunner().invoke(main, ["health", "--strict"], env=variables).output.count(": ok") == 3
+            )
+        variables["PAXOSKV_TLS_CA"] = str(tmp_path / "certs/ca.crt")
+        for node, issued_for in {1: 1, 2: 3, 3: 2}.items():
+            cluster.stop(node)
+            directory = str(tmp_path / f"certs/node-{issued_for}")
+            cluster.start(node, ["--config", file, "--node", str(node), "--tls-dir", directory])
+        outage, *repairs = eventually(advice)
+        assert "salvage" not in outage
+        assert all("`paxoskv certs`" in each for each in repairs)

@@ -1,4 +1,4 @@
-"""A node that finds damage marks its directory, and returns only under a new id."""
+"""A node that finds damage marks its directory, and returns only under a new id, or if its files prove intact."""
 
 import asyncio
 import random
@@ -9,12 +9,14 @@ from harness.rules import Rules
 
 from paxoskv.backup.export import export
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.server.scrubber import INTERVAL_S
+from paxoskv.server.lifecycle import node_files
+from paxoskv.server.scrubber import DISK_INTERVAL_S, INTERVAL_S
 from paxoskv.sim.memory_storage import MemoryStorage
 from paxoskv.sim.system import disk
 from paxoskv.storage import errors
+from paxoskv.storage.directory import datafile, lost_votes
 from sim.system.scripted import run
-from sim.system.test_lost_votes import KEYS, both_modes, marked, read, write
+from sim.system.test_lost_votes import KEYS, both_modes, marked, read, restore, take_images, until_only_marked, write
 
 rules = Rules()
 
@@ -131,6 +133,157 @@ def test_a_read_error_at_start_asks_for_a_restart(monkeypatch):
         assert (marked(stage), stage.server(3).exit_code) == ([], 70)
 
     run(script)
+
+
+async def fail_reads_until_marked(stage, *nodes):
+    """Make some rows unreadable, until each node has found that and has exited."""
+    await damage(stage, disk.FLIPPED_BIT, *nodes)
+    await stage.until(lambda: marked(stage) == list(nodes), INTERVAL_S + 5)
+
+
+def end_read_errors(stage, *nodes):
+    for node in nodes:
+        stage.server(node).drive.database.unreadable.clear()
+
+
+@both_modes
+def test_read_errors_that_pass_on_all_nodes_leave_no_mark(mode):
+    async def script(stage, _):
+        await fail_reads_until_marked(stage, 1, 2, 3)
+        end_read_errors(stage, 1, 2, 3)
+        await stage.start(1, 2, 3)
+        assert await read(stage) == {b"v"}
+        assert marked(stage) == []
+        assert "mark removed" in stage.log(1)
+
+    run(script, mode)
+
+
+@both_modes
+@rules.catches(
+    "V5", "no check", "server.lifecycle.marks:clear_if_disproved", "await directory.check_from_disk()", "pass", "paxos"
+)
+def test_a_mark_for_real_damage_survives_every_start(mode):
+    async def script(stage, _):
+        await fail_reads_until_marked(stage, 3)
+        for _ in range(2):
+            stage.server(3).start()
+            await asyncio.sleep(2)
+            assert (marked(stage), stage.server(3).is_running) == ([3], False)
+        assert stage.log(3).count("mark kept") == 2
+
+    run(script, mode)
+
+
+ANY_MARK = ("storage.directory.lost_votes:can_be_disproved", "evidence.startswith(UNUSABLE) or", "True or")
+
+
+@rules.catches("V5", "a lost write is disproved", *ANY_MARK)
+def test_a_lost_write_stays_marked_although_the_disk_then_looks_consistent():
+    async def script(stage, _):
+        await damage(stage, disk.LOST_WRITE, 3)
+        await stage.until(lambda: marked(stage), INTERVAL_S + 5)
+        stage.server(3).drive.database.has_stale_rows = False  # The update of the totals was lost too.
+        stage.server(3).start()
+        await asyncio.sleep(2)
+        assert (marked(stage), stage.server(3).is_running) == ([3], False)
+
+    run(script)
+
+
+@rules.catches("V5", "lost votes are disproved", *ANY_MARK)
+def test_a_restored_disk_stays_marked_although_it_is_intact():
+    async def script(stage, _):
+        images = take_images(stage, 3)
+        await write(stage, "v")
+        restore(stage, images)
+        await until_only_marked(stage, 3)
+        await stage.stop(1, 2)
+        stage.server(3).start()
+        await asyncio.sleep(2)
+        assert (marked(stage), stage.server(3).is_running) == ([3], False)
+
+    run(script)
+
+
+@both_modes
+@rules.catches(
+    "V5",
+    "the ticket stays",
+    "server.lifecycle.marks:clear_if_disproved",
+    "directory.delete(node_files.TICKET)",
+    "pass",
+    "paxos",
+    None,
+)
+@pytest.mark.parametrize("crash_at", [None, 1, 2])
+def test_nodes_that_wait_to_rejoin_return_with_their_data_once_it_can_be_read(mode, crash_at):
+    async def script(stage, _):
+        servers, changes = stage.cluster.servers, []
+
+        def crash(server):
+            changes.append(server)
+            if changes.count(server) == crash_at:
+                server.kill()
+
+        await fail_reads_until_marked(stage, 1, 2, 3)
+        for server in servers:
+            start_with_rejoin(server)
+        await asyncio.sleep(5)
+        assert all(node_files.TICKET in server.drive.files for server in servers)
+        end_read_errors(stage, 1, 2, 3)
+        stage.cluster.on_file_change = crash
+        for _ in range(2):
+            for server in servers:
+                server.kill()
+                server.start()
+            await asyncio.sleep(2)
+        assert all(server.drive.database.records for server in servers)
+        assert (await read(stage), stage.cluster.map.ids) == ({b"v"}, (1, 2, 3))
+
+    run(script, mode)
+
+
+@both_modes
+@pytest.mark.parametrize("has_rejoin", [False, True])
+def test_a_truncated_database_is_marked_only_in_order_to_replace_the_node(mode, has_rejoin, monkeypatch):
+    async def script(stage, _):
+        async def open_storage(directory, *arguments):
+            if directory._drive.database is truncated:
+                raise errors.refusal(directory.path / datafile.FILE, "is truncated")
+            return await open_intact(directory, *arguments)
+
+        await write(stage, "v")
+        await stage.stop(3)
+        server, open_intact = stage.server(3), disk.SimulatedDirectory.open_storage
+        truncated = server.drive.database
+        monkeypatch.setattr(disk.SimulatedDirectory, "open_storage", open_storage)
+        if has_rejoin:
+            start_with_rejoin(server)
+            await stage.until(lambda: stage.cluster.map.ids == (1, 2, 4), 60)
+            assert await read(stage, 3) == {b"v"}
+        else:
+            monkeypatch.setattr(stage.world, "fail", lambda *_: None)  # No fault of the simulator excuses this exit.
+            server.start()
+            await stage.until(lambda: "is truncated" in server.exit_reason)
+        assert lost_votes.FILE not in server.drive.files
+
+    run(script, mode)
+
+
+def test_the_first_pass_of_the_scrub_reads_the_disk_and_then_one_pass_in_each_interval(monkeypatch):
+    async def scrub(storage, pause, reads_disk):
+        passes.append(reads_disk)
+
+    async def script(stage, _):
+        await asyncio.sleep(7.5 * INTERVAL_S)
+
+    passes = []
+    assert DISK_INTERVAL_S == 3600
+    monkeypatch.setattr(MemoryStorage, "scrub", scrub)
+    monkeypatch.setattr("paxoskv.server.scrubber.DISK_INTERVAL_S", 2.5 * INTERVAL_S)
+    run(script, nodes=1)
+    assert passes == [True, False, False, True, False, False, True]
 
 
 test_mutant = rules.mutant_test()

@@ -9,7 +9,7 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.server.auth.tls import NodeTls
-from paxoskv.server.lifecycle.stop_gate import QUORUM_LOSS_S
+from paxoskv.server.lifecycle.stop_gate import QUORUM_LOSS_S, SHUTDOWN_S
 from sim.system.faults import leader_of, pause, seen_by
 from sim.system.scripted import run
 from sim.system.test_lagging import KEYS, note_writes, shrink_queues, write
@@ -153,30 +153,14 @@ def expiring(stage, nodes, in_s):
 
 
 @MODES
-@pytest.mark.parametrize(("nodes", "expired"), [(3, (1, 2, 3)), (4, (1, 2))])
-def test_nodes_whose_certificates_have_expired_do_not_wait_for_each_other(mode, nodes, expired):
+def test_nodes_that_could_never_stand_in_for_each_other_stop_once_all_have_waited(mode):
     async def script(stage, kv):
-        with expiring(stage, expired, in_s=-60):
+        with expiring(stage, (1, 2, 3), in_s=-60):
             await asyncio.sleep(2)
-            terminate(stage, *expired)
-            await until_stopped(stage, *expired)
+            terminate(stage, 1, 2, 3)
+            await until_stopped(stage, 1, 2, 3, within_s=SHUTDOWN_S + PROMPT_S)
 
-    run_gated(script, mode, nodes=nodes)
-
-
-def misjudge_the_expiry():
-    async def script(stage, kv):
-        with expiring(stage, (1, 2, 3), in_s=86400), stage.killed(1):
-            stage.host(3).wall_error_s = 2 * 86400
-            await asyncio.sleep(5)
-            terminate(stage, 3)
-            await check_that_they_stay(stage, 3)
-
-    run_gated(script)
-
-
-def test_a_node_whose_clock_is_ahead_does_not_take_the_certificates_for_expired():
-    misjudge_the_expiry()
+    run_gated(script, mode)
 
 
 def stop_together(mode="paxos", gap_s=0.0):
@@ -226,49 +210,76 @@ def lose_quorum_briefly():
 
 
 def test_a_short_loss_of_the_quorum_does_not_end_the_wait():
+    """Meanwhile the waiting node is the only one that runs, and so all running nodes have been told to stop."""
     lose_quorum_briefly()
+
+
+def test_a_pause_of_the_waiting_node_does_not_end_the_wait():
+    async def script(stage, kv):
+        with stage.killed(1):
+            terminate(stage, 2, 3)
+            await asyncio.sleep(2)
+            with stage.paused(2), stage.paused(3):
+                await asyncio.sleep(2 * SHUTDOWN_S)
+            await check_that_they_stay(stage, 2, 3)
+
+    run_gated(script)
 
 
 def tell_all_running_nodes(mode="paxos"):
     async def script(stage, kv):
         with stage.killed(1):
-            terminate(stage, 2, 3)
-            await check_that_they_stay(stage, 2, 3)
-            for server in stage.cluster.servers:
-                server.is_wanted = False
-            await until_stopped(stage, 2, 3)
+            terminate(stage, 2)
+            await asyncio.sleep(LONG_S)
+            terminate(stage, 3)
+            await check_that_they_stay(stage, 2, 3, seconds=SHUTDOWN_S - PROMPT_S)
+            await until_stopped(stage, 2, 3, within_s=2 * PROMPT_S)
 
     run_gated(script, mode)
 
 
 @MODES
-def test_all_running_nodes_stop_together_only_if_the_supervisor_will_not_start_them(mode):
+def test_all_running_nodes_stop_together_90_seconds_after_the_last_was_told(mode):
     tell_all_running_nodes(mode)
 
 
-def tell_one_without_a_supervisor():
+def tell_one_node():
     async def script(stage, kv):
-        stage.server(3).is_wanted = False
         with stage.killed(1):
             terminate(stage, 3)
-            await check_that_they_stay(stage, 3)
+            await check_that_they_stay(stage, 3, seconds=SHUTDOWN_S + LONG_S)
 
     run_gated(script)
 
 
-def test_a_node_waits_for_the_others_to_be_told_even_if_the_supervisor_does_not_object():
-    tell_one_without_a_supervisor()
+def test_a_node_keeps_waiting_while_a_running_node_has_not_been_told():
+    tell_one_node()
 
 
 @MODES
-@pytest.mark.parametrize("gap_s", [0, 0.4, 5])
+def test_nodes_that_are_all_told_take_turns_if_each_returns_in_time(mode):
+    async def script(stage, kv):
+        terminate(stage, 1, 2, 3)
+        waiting = {1, 2, 3}
+        while waiting:
+            await stage.until(lambda: len(serving(stage)) < 3, 15)
+            [stopped] = waiting - set(serving(stage))
+            waiting.remove(stopped)
+            await check_that_they_stay(stage, *waiting, seconds=SHUTDOWN_S - 10)
+            await kv.put("key", "value")
+            await stage.start(stopped)
+
+    run_gated(script, mode)
+
+
+@MODES
+@pytest.mark.parametrize("gap_s", [0, 5])
 def test_shutting_down_the_whole_cluster_ends(mode, gap_s):
     async def script(stage, kv):
         for node in (1, 2, 3):
-            stage.server(node).is_wanted = False
             terminate(stage, node)
             await asyncio.sleep(gap_s)
-        await until_stopped(stage, 1, 2, 3)
+        await until_stopped(stage, 1, 2, 3, within_s=SHUTDOWN_S + PROMPT_S)
 
     run_gated(script, mode)
 
@@ -372,15 +383,10 @@ MUTANTS = {
     Mutant("only its own links make a quorum", RULE, GATE + "_find_guarded_sets", "PARTITIONED", "None"): (
         need_a_node_through_a_peer
     ),
-    Mutant("a wrong clock decides what has expired", RULE, GATE + "_find_guarded_sets", "is_clock_wrong or ", ""): (
-        misjudge_the_expiry
-    ),
-    Mutant("the supervisor is not asked", RULE, GATE + "wait", " and not await self._expects_restart()", ""): (
+    Mutant("a shutdown needs no wait", RULE, GATE + "_find_reason_to_stop", " + SHUTDOWN_S:", ":"): (
         tell_all_running_nodes
     ),
-    Mutant("one told node counts as all", RULE, GATE + "_is_everyone_stopping", "all(", "any("): (
-        tell_one_without_a_supervisor
-    ),
+    Mutant("one told node counts as all", RULE, GATE + "_is_everyone_stopping", "all(", "any("): tell_one_node,
 }
 
 

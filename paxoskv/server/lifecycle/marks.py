@@ -1,0 +1,33 @@
+"""Removes the mark from a data directory whose files turn out to be intact (protocol.md, V5).
+
+A node cannot tell a bad sector from read errors that last for a few seconds, so it marks its directory for both. Shared
+storage could do that to all nodes at once. A start therefore checks a marked directory again, in full and from the
+disk. The node sent nothing after it set the mark, so with intact files this start is an ordinary restart after a crash.
+"""
+
+from paxoskv.core.errors import StorageError
+from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.monitoring.logs import Log
+from paxoskv.storage.directory import lost_votes
+from paxoskv.storage.errors import without_remedy
+
+
+async def clear_if_disproved(directory: DataDirectory, log: Log) -> None:
+    """Do nothing unless the directory has a mark that a full check can disprove. Raises StorageError."""
+    if not lost_votes.can_be_disproved(directory.read_lost_votes()):
+        return
+    with directory.locked():
+        evidence = directory.read_lost_votes()  # Another process may have run until now.
+        if not lost_votes.can_be_disproved(evidence):
+            return
+        log.warning("checking a marked directory", reason=evidence, effect="this reads all its data from the disk")
+        try:
+            await directory.check_from_disk()
+        except StorageError as error:
+            log.error("mark kept", reason=without_remedy(error))
+            return
+        # A rejoin may have begun. Beside a ticket, a database without a mark would be set aside as unused.
+        directory.delete(node_files.TICKET)
+        directory.delete(lost_votes.FILE)
+        log.warning("mark removed", reason="the files are intact", effect="check the system log for read errors")

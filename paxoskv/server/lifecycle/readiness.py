@@ -1,0 +1,51 @@
+"""Decides when a node's start is complete, so that `systemctl restart` may return and the next node may stop.
+
+A start is complete once the node serves and has its links. But the operator may be starting a stopped cluster, one node
+after another, and the first node cannot serve until the command has returned. So the start of a node that waits for
+others completes too: at once if the node has never voted, and otherwise after `PEERS_WAIT_S`.
+
+The start of a node that its peers refuse never completes. They run, so waiting for them explains nothing, and a rolling
+restart must fail here before it spreads the mistake to a second node.
+"""
+
+import asyncio
+import contextlib
+from typing import Final
+
+from paxoskv.server.monitoring import probes
+from paxoskv.server.monitoring.health import judge
+from paxoskv.server.monitoring.own_view import own_view
+from paxoskv.server.node import Node
+from paxoskv.wire import peer_refusal
+
+PEERS_WAIT_S: Final = 15.0
+"""Longer than reconnecting and an election take, with the default election timeout."""
+_CHECK_INTERVAL_S: Final = 0.1
+
+
+async def wait_until_started(node: Node) -> str:
+    """Return once the node's start is complete, with a description of the node's state."""
+    context, peers = node.context, node.peers
+    deadline = context.now() + PEERS_WAIT_S
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(PEERS_WAIT_S):
+            for link in peers.member_links().values():
+                await link.attempted.wait()
+    while True:
+        refusal = peers.refusal()
+        if refusal is None or refusal.kind == peer_refusal.NOT_ADMITTED:
+            if context.id not in peers.reachable_voters():
+                return "started; it waits to join the cluster"
+            if (problem := await _find_problem(node)) is None:
+                return "started"
+            if context.now() > deadline:
+                return f"started with a problem: {problem}"
+        await asyncio.sleep(_CHECK_INTERVAL_S)
+
+
+async def _find_problem(node: Node) -> str | None:
+    view = own_view(node.context, node.peers, node.driver)
+    # The node may serve through the very peer that stops next, so it needs its links to the others too.
+    if any([node.context.id in link for link in view.broken_links()]):
+        return "a link to a running peer is missing"
+    return await probes.check_node(node.dispatcher, judge(view))
