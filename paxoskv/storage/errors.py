@@ -17,6 +17,8 @@ RESTORE_OR_REPLACE = (
     "majority is up. If no majority is left, use `paxoskv salvage --skip-damaged` "
     "(docs/guides/recover.md in the paxoskv source)."
 )
+PROBABLY_A_BUG = f"Its checksums are right, so suspect a bug or another release. {RESTORE_OR_REPLACE}"
+"""The remedy for intact bytes that cannot be used. A replacement might fail alike, so `--rejoin` makes none."""
 # Findings that compare the files with what the running node knows, which no later check can repeat.
 DISK_DIFFERS = "the disk does not hold what was written"
 METADATA_DIFFERS = "its metadata is not what was written"
@@ -40,6 +42,10 @@ class DiskFull(StorageError):
 
 class Unopenable(Damaged):
     """SQLite rejects the database before its files are known to be complete. An unfinished copy looks the same."""
+
+
+class LeftoverWal(Unopenable):
+    """The database is intact, but its WAL is that of another copy. The remedy is a new copy, never a replacement."""
 
 
 def damaged(path: Path, finding: str) -> Damaged:

@@ -26,6 +26,7 @@ NOT_ADMITTED: Final = "not-admitted"
 # Kinds that name none, because either side may be the wrong one.
 OTHER_CLUSTER: Final = "other-cluster"
 OTHER_SETTINGS: Final = "other-settings"
+DISAGREEMENTS: Final = (OTHER_CLUSTER, OTHER_SETTINGS)
 
 
 class Refusal(Extensible, frozen=True):

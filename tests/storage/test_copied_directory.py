@@ -4,10 +4,12 @@ import random
 import shutil
 
 import pytest
-from storage.test_scrub import KEYS, filled, large_store, no_pause  # noqa: F401 (a fixture)
+from storage.test_scrub import KEYS, filled, flip_bit, large_store, no_pause  # noqa: F401 (a fixture)
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage.directory import datafile
+from paxoskv.core.lost_votes import Damaged
+from paxoskv.storage.directory import datafile, integrity
+from paxoskv.storage.errors import Unusable
 
 WAL = "paxoskv.db-wal"
 
@@ -57,3 +59,27 @@ async def test_the_leftover_wal_of_an_earlier_release_is_named(sqlite_kit, seed)
     assert (sqlite_kit.folder / datafile.FILE).read_bytes() == before
     (sqlite_kit.folder / WAL).unlink()
     assert await (await sqlite_kit.open()).load(KEYS) == records
+
+
+async def crash_early_in_a_start(kit):
+    """Leave a database that was closed cleanly, and a WAL without a commit."""
+    await (await filled(kit)).close()
+    (kit.folder / WAL).write_bytes(bytes(8192))
+
+
+async def test_one_bad_read_after_an_early_crash_is_not_blamed_on_the_wal(sqlite_kit, monkeypatch):
+    def fail_once(*_, **__):
+        monkeypatch.setattr(integrity, "check_content", check_content)
+        raise Damaged("injected")
+
+    await crash_early_in_a_start(sqlite_kit)
+    check_content = integrity.check_content
+    monkeypatch.setattr(integrity, "check_content", fail_once)
+    assert (await sqlite_kit.open()).record_count == len(KEYS) + 1
+
+
+async def test_damage_after_an_early_crash_is_not_blamed_on_the_wal(sqlite_kit):
+    await crash_early_in_a_start(sqlite_kit)
+    flip_bit(sqlite_kit)
+    with pytest.raises(Unusable, match="checksum"):
+        await sqlite_kit.open()

@@ -119,12 +119,31 @@ async def test_a_mutant_passes_damaged_files(sqlite_kit, mutant):
         assert (await MUTANTS[mutant](sqlite_kit))[-1]
 
 
-async def test_an_error_while_the_files_are_read_again_fails_the_check(sqlite_kit, monkeypatch):
-    def fail(descriptor):
-        raise OSError(errno.EIO, "injected")
+async def test_an_ordinary_start_keeps_that_evidence_too(sqlite_kit):
+    storage = await filled(sqlite_kit)
+    await storage.remember_peer(2, "uuid")
+    await crash(sqlite_kit, storage)
+    in_frame(0)(sqlite_kit.folder)
+    for _ in range(2):
+        with pytest.raises(errors.Unusable, match="lost recent commits"):
+            await sqlite_kit.open()
+    assert not passes(sqlite_kit)
+
+
+async def test_the_check_counts_the_commits_that_the_node_had_made(sqlite_kit):
+    storage = await filled(sqlite_kit)
+    await storage.trim(1)
+    await crash(sqlite_kit, storage)
+    assert recheck.check_from_disk(sqlite_kit.folder / datafile.FILE) == storage.boundary() == 2
+
+
+async def test_a_block_that_only_the_cache_can_supply_fails_the_check(sqlite_kit, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENODATA, "injected")
 
     await (await filled(sqlite_kit)).close()
-    monkeypatch.setattr(recheck, "drop_cached", fail)
+    monkeypatch.setattr(os, "preadv", fail)
+    monkeypatch.setattr(os, "posix_fadvise", lambda *_: pytest.fail("a salvage needs the cache"), raising=False)
     assert not passes(sqlite_kit)
 
 
@@ -147,7 +166,9 @@ async def test_a_mark_is_final_unless_a_page_was_unreadable_or_malformed(sqlite_
     with pytest.raises(Damaged) as found:
         await storage.scrub(no_pause)
     lost_votes.mark(sqlite_kit.folder, lost_votes.DAMAGE + errors.without_remedy(found.value))
-    evidence = lost_votes.read(sqlite_kit.folder)
+    lost_votes.mark(sqlite_kit.folder, f"{lost_votes.UNUSABLE}a second process has found something")
+    evidence = lost_votes.with_commits(lost_votes.read(sqlite_kit.folder), 7)
+    assert lost_votes.commits_of(evidence) == (0 if is_final else 7)
     assert lost_votes.can_be_disproved(evidence) != is_final
     assert ("No node may run on it again" in str(lost_votes.explain(Path("data"), evidence))) == is_final
 

@@ -15,14 +15,17 @@ from paxoskv.server.lifecycle.listening import listen
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.storage.directory import datafile
-from paxoskv.storage.errors import refusal
+from paxoskv.storage.errors import Unusable, refusal
 
 
 async def check_first_start(startup: Startup) -> None:
     """Do nothing unless the node is about to create a database. Raises ConfigurationError and StorageError."""
     if startup.file is None or startup.directory.has(datafile.FILE) or startup.must_join():
         return
-    cluster, settings = startup.resolve()
+    try:
+        cluster, settings = startup.resolve()
+    except Unusable:
+        return  # The node has lost its database. `run` reports that, or lets the node rejoin.
     own = cluster.node(settings.node)
     _check_for_old_data(startup.file, own, may_rejoin=startup.may_give_up_id)
     try:

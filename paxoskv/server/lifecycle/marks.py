@@ -19,13 +19,17 @@ async def clear_if_disproved(directory: DataDirectory, log: Log) -> None:
         return
     with directory.locked():
         evidence = directory.read_lost_votes()  # Another process may have run until now.
-        if not lost_votes.can_be_disproved(evidence):
+        if evidence is None or not lost_votes.can_be_disproved(evidence):
             return
         log.warning("checking a marked directory", reason=evidence, effect="this reads all its data from the disk")
         try:
-            await directory.check_from_disk()
+            commits = await directory.check_from_disk()
         except StorageError as error:
             log.error("mark kept", reason=without_remedy(error))
+            return
+        # A disk that has lost all of its latest writes is consistent. The node saw a mixture with its cache as damage.
+        if commits < lost_votes.commits_of(evidence):
+            log.error("mark kept", reason=f"the files end at commit {commits}")
             return
         # A rejoin may have begun. Beside a ticket, a database without a mark would be set aside as unused.
         directory.delete(node_files.TICKET)

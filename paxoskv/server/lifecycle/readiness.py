@@ -10,11 +10,13 @@ restart must fail here before it spreads the mistake to a second node.
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import Final
 
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import judge
 from paxoskv.server.monitoring.own_view import own_view
+from paxoskv.server.monitoring.view import View
 from paxoskv.server.node import Node
 from paxoskv.wire import peer_refusal
 
@@ -23,8 +25,11 @@ PEERS_WAIT_S: Final = 15.0
 _CHECK_INTERVAL_S: Final = 0.1
 
 
-async def wait_until_started(node: Node) -> str:
-    """Return once the node's start is complete, with a description of the node's state."""
+async def wait_until_started(node: Node, on_catching_up: Callable[[], object] = bool) -> str:
+    """Return once the node's start is complete, with a description of the node's state.
+
+    A Raft follower serves only once it has caught up, which has no time limit. `on_catching_up` is called meanwhile.
+    """
     context, peers = node.context, node.peers
     deadline = context.now() + PEERS_WAIT_S
     with contextlib.suppress(TimeoutError):
@@ -36,15 +41,18 @@ async def wait_until_started(node: Node) -> str:
         if refusal is None or refusal.kind == peer_refusal.NOT_ADMITTED:
             if context.id not in peers.reachable_voters():
                 return "started; it waits to join the cluster"
-            if (problem := await _find_problem(node)) is None:
+            view = own_view(context, peers, node.driver)
+            if (problem := await _find_problem(node, view)) is None:
                 return "started"
-            if context.now() > deadline:
+            if context.config.mode == "raft" and not view.lacks_leader and context.id in view.lagging():
+                on_catching_up()
+                deadline = context.now() + PEERS_WAIT_S
+            elif context.now() > deadline:
                 return f"started with a problem: {problem}"
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 
-async def _find_problem(node: Node) -> str | None:
-    view = own_view(node.context, node.peers, node.driver)
+async def _find_problem(node: Node, view: View) -> str | None:
     # The node may serve through the very peer that stops next, so it needs its links to the others too.
     if any([node.context.id in link for link in view.broken_links()]):
         return "a link to a running peer is missing"

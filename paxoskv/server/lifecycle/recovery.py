@@ -13,6 +13,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.key_filter import restore_filter
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import datafile
+from paxoskv.storage.errors import PROBABLY_A_BUG
 from paxoskv.wire.peer import Codec
 
 _BATCH_ROWS: Final = 64
@@ -45,5 +46,5 @@ async def replay_rows(
     except (ProtocolError, ValueError, TypeError, msgspec.DecodeError, msgpack.UnpackException) as error:
         # Rows have checksums, so this one was written by a bug or by another version.
         problem = f"is damaged (its journal or its records cannot be read: {str(error) or type(error).__name__})"
-        raise datafile.refusal(directory / datafile.FILE, problem) from error
+        raise datafile.refusal(directory / datafile.FILE, problem, PROBABLY_A_BUG) from error
     return count

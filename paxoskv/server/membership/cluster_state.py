@@ -19,6 +19,7 @@ from paxoskv.core.features import BASELINE, LOGIN, ON_DEMAND
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import datafile
+from paxoskv.storage.errors import PROBABLY_A_BUG
 from paxoskv.wire import peer, peer_refusal
 from paxoskv.wire.members import Candidate
 from paxoskv.wire.peer_refusal import Incompatible
@@ -70,7 +71,8 @@ class ClusterState:
         try:
             vote = msgspec.json.decode(storage.metadata.get(_VOTE, "[]"), type=Vote)
         except msgspec.DecodeError as error:
-            raise datafile.refusal(context.data_path / datafile.FILE, f"is damaged ({_VOTE}: {error})") from error
+            problem = f"is damaged ({_VOTE}: {error})"
+            raise datafile.refusal(context.data_path / datafile.FILE, problem, PROBABLY_A_BUG) from error
         candidate = context.machine.rng.randbytes(16).hex()
         self._agreement = IdAgreement(context.id, len(storage.membership.nodes), vote, candidate)
 

@@ -125,7 +125,8 @@ class MapExchange:
         has_own_disk = own in members and members[own].disk in self._disk_names
         if not has_own_disk and not self._has_cluster_id(hello):
             raise Incompatible(
-                f"the cluster of node {hello.node} does not know the data directory of node {own}",
+                f"the cluster of node {hello.node} does not know the data directory of node {own}, which has a "
+                "different disk or is not a member",
                 peer_refusal.DIFFERENT_DISK,
                 own,
             )

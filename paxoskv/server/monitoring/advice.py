@@ -8,7 +8,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.server.monitoring.view import DOWN, JOINING, View, name_nodes
+from paxoskv.server.monitoring.view import DOWN, JOINING, REFUSED, View, name_nodes
 from paxoskv.wire import peer_refusal
 
 _TROUBLESHOOT: Final = "docs/guides/troubleshoot.md in the paxoskv source"
@@ -69,7 +69,7 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
             "replicas are intact: keep all data directories, and use `paxoskv salvage` "
             "(docs/guides/recover.md in the paxoskv source) or a backup."
         )
-    if _is_forming(view):
+    if _is_forming(view) and (down or not any([each.state == REFUSED for each in view.reports])):
         step = f"Start {name_nodes(down)}" if down else "Check the links between the nodes"
         return f"{step}. No node that answers has data yet, and a new cluster serves once all its nodes have connected."
     if down:

@@ -194,6 +194,8 @@ def _may_have_quorum(view: View, reached: list[Report]) -> bool:
     """Whether the nodes that could not be checked would make a quorum, if they work."""
     if not view.reports:
         return True
+    if not any([each.is_running for each in view.reports]):
+        reached = list(view.reports)  # Only refused nodes have answered, and their links say nothing about the others.
     possible = _voters_among(reached) | {each.node for each in reached if each.state in UNCHECKED}
     return spare_nodes(possible, view.replica_sets) >= 0
 

@@ -28,7 +28,7 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
     observer = leader if leader in links else context.id
     voters |= (links[observer] - reachable).intersection(peers.registry.voters)
     added = current.move.joining if current.move else ()
-    refusals = {node: link.cause.kind for node, link in peers.links.items() if blames_peer(link.cause, node)}
+    refusals = {node: link.cause.kind for node, link in peers.links.items() if blames_peer(link.cause, context.id)}
     if own_refusal := peers.refusal():
         refusals[context.id] = own_refusal.kind
 

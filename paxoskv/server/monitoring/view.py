@@ -47,9 +47,13 @@ def name_nodes(nodes: Iterable[int]) -> str:
     return f"node {names[0]}" if len(names) == 1 else f"nodes {', '.join(names[:-1])} and {names[-1]}"
 
 
-def blames_peer(cause: Refusal, peer: int) -> bool:
-    """Whether a handshake has failed through the peer's fault. Any new member is refused until it has the map."""
-    return cause.node == peer and cause.kind != peer_refusal.NOT_ADMITTED
+def blames_peer(cause: Refusal, own: int) -> bool:
+    """Whether node `own` has failed to connect through the fault of the process at the other end.
+
+    That process may claim another id than the member's, as when a replacement has lost its disk. Any new member is
+    refused for a moment, until it has the cluster map.
+    """
+    return cause.node not in (0, own) and cause.kind != peer_refusal.NOT_ADMITTED
 
 
 class Report(Struct, frozen=True):
@@ -72,6 +76,8 @@ class Report(Struct, frozen=True):
     """It did not answer the command, but other members reach it. All else in the report comes from them."""
     refusal: str = ""
     """The kind of `wire.peer_refusal` for which a peer refuses it. Other peers may still accept it."""
+    disagrees_with: tuple[int, ...] = ()
+    """The members that it cannot reach because the two have different settings, or belong to different clusters."""
 
     @property
     def is_running(self) -> bool:

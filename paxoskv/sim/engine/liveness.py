@@ -61,11 +61,12 @@ class Liveness:
         self._wait_for_watchers(watchers)
         if self._configuration.sweeps:
             self._wait_for_repair()
-        epoch = self._members.cluster_map.epoch
+        members = set(self._members.cluster_map.ids)
         try:
             self._probe_all()
         except LivenessError:
-            if self._members.cluster_map.epoch == epoch:
+            current = self._members.cluster_map
+            if members <= set(current.ids).difference(current.move.leaving if current.move else ()):
                 raise
             # A change that was requested during the faults has begun only now, and may have removed a probed node.
             self._wait_for_moves(moves)

@@ -190,11 +190,13 @@ class SimulatedDirectory(DataDirectory):
         mark = self.read(lost_votes.FILE, Mark)
         return mark.evidence if mark else None
 
-    async def check_from_disk(self) -> None:
+    async def check_from_disk(self) -> int:
         await asyncio.sleep(self._drive.delay_s(READS))
         if not self.has(datafile.FILE):
             raise refusal(self.path / datafile.FILE, "is missing")
-        self._drive.database.verify(reads_rows=True)
+        database = self._drive.database
+        database.verify(reads_rows=True)
+        return database.trimmed + len(database.journal)
 
     def sync_parent(self) -> None:
         """Do nothing: a drive always has its directory."""

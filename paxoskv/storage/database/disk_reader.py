@@ -15,6 +15,8 @@ from paxoskv.storage import errors
 
 CHUNK_BYTES = 4 << 20
 _O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
+# A direct read also passes on the block layer's own codes for a medium error and a failed integrity check.
+_BAD_BLOCK: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 
 
 class DiskReader:
@@ -34,12 +36,11 @@ class DiskReader:
         try:
             stored = self._read_direct(offset)
             if stored is None:
-                # The queries that follow in the scrub's pass then read this part from the disk.
-                drop_cached(self._descriptor, offset, CHUNK_BYTES)
+                self._drop_cached(offset)
             elif stored != os.pread(self._descriptor, CHUNK_BYTES, offset):
                 raise errors.damaged(self._path, errors.DISK_DIFFERS)
         except OSError as error:
-            if error.errno == errno.EIO:
+            if error.errno in _BAD_BLOCK:
                 # As for SQLite's reads, `rereading.confirm` tells a bad sector from a device that has failed.
                 raise errors.damaged(self._path, f"a block after byte {offset} cannot be read") from error
             raise errors.refusal_of_error(self._path, error) from error
@@ -62,12 +63,11 @@ class DiskReader:
         finally:
             fcntl.fcntl(self._descriptor, fcntl.F_SETFL, 0)
 
+    def _drop_cached(self, offset: int) -> None:
+        """Make the queries that follow read a chunk from the disk. macOS has no way to ask for that."""
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(self._descriptor, offset, CHUNK_BYTES, os.POSIX_FADV_DONTNEED)
+
     def close(self) -> None:
         """Close the file. SQLite must have closed it already."""
         os.close(self._descriptor)
-
-
-def drop_cached(descriptor: int, offset: int = 0, size: int = 0) -> None:
-    """Ask the kernel to forget its clean pages of a range, by default of the whole file. macOS has no way to ask."""
-    if hasattr(os, "posix_fadvise"):
-        os.posix_fadvise(descriptor, offset, size, os.POSIX_FADV_DONTNEED)

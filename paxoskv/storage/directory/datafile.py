@@ -22,7 +22,7 @@ from paxoskv.storage import fsync
 from paxoskv.storage.database import schema
 from paxoskv.storage.database.schema import PAGE_BYTES, uri
 from paxoskv.storage.directory import formats, integrity, lost_votes, walfile
-from paxoskv.storage.errors import Unopenable, Unusable, damaged, refusal_of_error
+from paxoskv.storage.errors import LeftoverWal, Unopenable, Unusable, damaged, refusal_of_error
 from paxoskv.storage.errors import refusal as refusal
 from paxoskv.storage.journal import journal
 from paxoskv.storage.journal.journal import Journal
@@ -72,35 +72,43 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
         raise refusal(path, "is empty, so its contents were lost")
     _check_permissions(path)
     integrity.read_header_format(path)
-    if walfile.size(path.with_name(path.name + "-wal")) and (stopped := integrity.read_clean_stop(path)):
-        return _check_wal_after_clean_stop(path, stopped, identity)
+    if not walfile.size(path.with_name(path.name + "-wal")):
+        return _verify(path, identity, None)
+    stopped = integrity.read_clean_stop(path)
+    with walfile.keeping_index(path) as index:
+        return _verify_after_clean_stop(path, stopped, identity, index) if stopped else _verify(path, identity, index)
+
+
+def _verify(path: Path, identity: Identity, kept_index: Path | None) -> dict[str, Any]:
     if not integrity.lacks_pages(path):
-        return integrity.check_content(path, found.st_size, identity)
+        return integrity.check_content(path, path.stat().st_size, identity, kept_index)
     # Check it in full at any size. A later read would find the same pages missing, and mark the directory.
     try:
-        return integrity.check_content(path, 0, identity)
+        return integrity.check_content(path, 0, identity, kept_index)
     except Damaged as error:
         raise Unopenable(str(error)) from error
 
 
-def _check_wal_after_clean_stop(path: Path, stopped: int, identity: Identity) -> dict[str, Any]:
+def _verify_after_clean_stop(path: Path, stopped: int, identity: Identity, kept_index: Path) -> dict[str, Any]:
     """Verify, in full, a database that has a WAL although the incarnation `stopped` has closed it cleanly.
 
     That is so after a crash during a stop or early in a start. But it is also so if the directory was copied over an
     earlier copy of itself, from a node whose stop had deleted the WAL. SQLite would then apply the earlier copy's WAL
     to the newer database, and the mixture of old and new pages would later pass for damage.
     """
-    try:
-        meta = integrity.check_content(path, 0, identity)
+    with contextlib.suppress(Damaged, Unusable):
+        meta = integrity.check_content(path, 0, identity, kept_index)
         if meta["closed"] >= stopped:
             return meta
-    except (Damaged, Unusable):
-        pass
-    raise refusal(
-        path.with_name(path.name + "-wal"),
-        f"does not fit {path.name}, which was closed cleanly. It is probably left over from an earlier copy",
-        "Copy the stopped node's directory again, into an empty one or with `rsync --delete`. If the directory was "
-        "not copied, replace this node (docs/guides/scale.md in the paxoskv source).",
+    # The WAL is to blame only if the database is intact without it.
+    try:
+        integrity.check_content(path, 0, identity, ignores_wal=True)
+    except Damaged as error:
+        raise Unopenable(str(error)) from error
+    raise LeftoverWal(
+        f"{path}-wal does not fit {path.name}, which was closed cleanly. It is probably left over from an earlier "
+        "copy. Copy the stopped node's directory again, into an empty one or with `rsync --delete`. If the directory "
+        "was not copied, replace this node (docs/guides/scale.md in the paxoskv source)."
     )
 
 

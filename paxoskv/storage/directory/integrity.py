@@ -122,7 +122,9 @@ def features_before_damage(path: Path, connection: sqlite3.Connection) -> Iterat
         raise
 
 
-def check_content(path: Path, size: int, identity: Identity | None, kept_index: Path | None = None) -> dict[str, Any]:
+def check_content(
+    path: Path, size: int, identity: Identity | None, kept_index: Path | None = None, ignores_wal: bool = False
+) -> dict[str, Any]:
     """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError.
 
     `kept_index` is where the WAL's index is, if it has been moved.
@@ -131,7 +133,7 @@ def check_content(path: Path, size: int, identity: Identity | None, kept_index: 
     index = path.with_name(path.name + "-shm")
     # Read-only, because closing a writable connection would checkpoint into a file that may be refused. Immutable if
     # the WAL is empty, so that no -wal or -shm file is left behind.
-    pending = wal.exists() and wal.stat().st_size > 0
+    pending = not ignores_wal and wal.exists() and wal.stat().st_size > 0
     flags = "mode=ro" if pending else "mode=ro&immutable=1"
     is_complete = False
     try:

@@ -22,8 +22,11 @@ DAMAGE: Final = "damage was found: "
 """Begins the evidence of damage. Unlike a restored directory, a damaged one has no votes of another history."""
 UNUSABLE: Final = DAMAGE + "a start has refused its files: "
 """Begins the evidence with which `--rejoin` marks a directory that is `Unusable`, so that it can be replaced."""
+_AFTER: Final = ", after commit "
 # A key that a finding quotes always follows a quotation mark, and so cannot pass for the file's name.
-_DATABASE_FINDING: Final = re.compile(rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)\Z""")
+_DATABASE_FINDING: Final = re.compile(
+    rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)(?:{_AFTER}(\d+))?\Z"""
+)
 # The last one is how release 0.5.0 begins the finding about metadata.
 _FINAL_FINDINGS: Final = (totals.MISMATCH, DISK_DIFFERS, METADATA_DIFFERS, "its metadata entry")
 _FILE_MODE: Final = 0o600
@@ -65,11 +68,22 @@ def can_be_disproved(evidence: str | None) -> bool:
     return evidence.startswith(UNUSABLE) or (found is not None and not found[1].startswith(_FINAL_FINDINGS))
 
 
+def with_commits(evidence: str, commits: int) -> str:
+    """Add to a running node's evidence how many commits it had made, if a later check will need that."""
+    return f"{evidence}{_AFTER}{commits}" if can_be_disproved(evidence) else evidence
+
+
+def commits_of(evidence: str) -> int:
+    """Return the commits that the files must hold in order to disprove a mark. Release 0.5.0 did not record them."""
+    found = _DATABASE_FINDING.match(evidence)
+    return int(found[2] or 0) if found else 0
+
+
 def mark(directory: Path, evidence: str) -> None:
     """Mark the directory durably. Raises StorageError."""
     spare_space.release(directory)
     try:
-        descriptor = os.open(directory / FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
+        descriptor = os.open(directory / FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _FILE_MODE)
         try:
             with contextlib.suppress(OSError):
                 os.write(descriptor, f"{evidence}\n".encode(errors="replace"))
@@ -77,6 +91,8 @@ def mark(directory: Path, evidence: str) -> None:
         finally:
             os.close(descriptor)
         fsync.sync_path(directory)
+    except FileExistsError:
+        return  # The earlier evidence may be final, and must not be overwritten.
     except OSError as error:
         raise refusal_of_error(directory / FILE, error) from error
 

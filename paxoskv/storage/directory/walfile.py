@@ -135,7 +135,7 @@ def keeping_index(database: Path) -> Iterator[Path]:
     """Put a stopped node's index out of SQLite's reach, and yield its path. Raises OSError.
 
     Only the index that the node has left shows whether the WAL's last commit is damaged, and SQLite would rebuild it.
-    The next check would then pass without that commit. After a crash in between, the index is still where it was put.
+    The next start would then pass without that commit. After a crash in between, the index is still where it was put.
     """
     index = database.with_name(database.name + "-shm")
     kept = index.with_name(index.name + ".kept")

@@ -284,11 +284,12 @@ async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp
 async def test_a_node_with_a_truncated_or_missing_file_replaces_itself(tmp_path, name, size):
     async with cluster_with_users(tmp_path, "paxos", has_tls=True) as (cluster, kv):
         expected, path = await write_keys(kv, 10), cluster.config.node(3).data / name
-        cluster.stop(3)
-        path.unlink() if size is None else os.truncate(path, size)
-        cluster.start(3)
-        await settled(kv, 1, 2, 4)
-        assert len(list(path.parent.glob("damaged-*/paxoskv.journal"))) == 1
+        for new in (4, 5):
+            cluster.stop(3)
+            path.unlink() if size is None else os.truncate(path, size)
+            cluster.start(3)
+            await settled(kv, 1, 2, new)
+        assert len(list(path.parent.glob("damaged-*/paxoskv.journal"))) == 2
         cluster.stop(1)
         assert await read_keys(kv) == expected
 

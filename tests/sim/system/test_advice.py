@@ -21,7 +21,8 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import AuthenticationFailed, PaxosKVError
 from paxoskv.server.auth import login
 from paxoskv.server.auth.tls import NodeTls
-from paxoskv.server.monitoring.survey import ask_cluster, assess
+from paxoskv.server.monitoring.health import check_stop
+from paxoskv.server.monitoring.survey import ask_cluster, assess, view_of
 from paxoskv.server.scrubber import INTERVAL_S
 from paxoskv.sim.system import disk
 from paxoskv.wire import peer_refusal, users
@@ -313,3 +314,66 @@ def test_the_member_list_says_why_active_members_tolerate_no_failure(mode):
         assert "" not in reasons
 
     run(script, mode)
+
+
+@MODES
+def test_a_replacement_that_returns_empty_under_its_predecessors_id_is_named(mode):
+    async def script(stage, kv):
+        (successor := replace_disk(stage, stage.server(3), rejoin=True)).start()
+        await settled(kv, 1, 2, 4)
+        await asyncio.sleep(5)
+        replace_disk(stage, successor, rejoin=False).start()
+        await asyncio.sleep(DETECTION_S)
+        for health in (await Site(stage).health(1, 2, 3), seen_by(stage, 1)):
+            check_advice(health, Incident({}, MOUNT, {4: REFUSED}))
+
+    run(script, mode)
+
+
+@MODES
+def test_a_node_of_another_cluster_is_named_and_proves_no_outage(mode):
+    async def script(stage, _):
+        edit_settings(stage.server(3), cluster="other")
+        await Site(stage).empty(3)
+        await asyncio.sleep(DETECTION_S)
+        check_advice(await Site(stage).health(1), Incident({}, "Start the node with this cluster's", {3: REFUSED}))
+        assert (await Site(stage).health(3, 2, 1)).state != "no quorum"
+
+    run(script, mode)
+
+
+def test_a_forming_cluster_names_the_node_with_other_settings():
+    async def script(stage, _):
+        edit_settings(stage.server(3), limits={"key_bytes_max": 2000})
+        await stage.start(1, 2, 3)
+        await asyncio.sleep(DETECTION_S)
+        named = {1: "node-joining", 2: "node-joining", 3: REFUSED}
+        check_advice(await Site(stage).health(1, 2, 3), Incident({}, "Start the node with the same", named, False))
+
+    run(script, is_formed=False)
+
+
+def test_a_disagreement_that_has_no_majority_is_not_blamed_on_the_firewall():
+    async def script(stage, _):
+        await Site(stage).kill(4, 5)
+        await Site(stage).change_limits(3)
+        await asyncio.sleep(DETECTION_S)
+        [link] = [each for each in (await Site(stage).health(1, 2, 3)).findings if each.kind == "link-broken"]
+        assert (link.node, link.remedy.split()[:3]) == (3, ["Compare", "the", "cluster.toml"])
+
+    run(script, nodes=5)
+
+
+@pytest.mark.parametrize("is_typed", [False, True])
+@pytest.mark.parametrize(("reporter", "other"), [(3, "1"), (1, "3")])
+def test_lost_votes_on_either_end_of_a_link_make_a_stop_unsafe(reporter, other, is_typed):
+    async def script(stage, kv):
+        statuses = await kv.status()
+        assert check_stop(view_of(statuses), [1]).safe
+        link = statuses[reporter - 1]["peers"][other]
+        link |= {"state": "down", "reason": "node 3 has lost votes: ...", "cause": {"kind": "lost-votes", "node": 3}}
+        if not is_typed:
+            del link["cause"]
+        assert "votes were lost on node 3" in check_stop(view_of(statuses), [1]).summary
+
+    run(script)

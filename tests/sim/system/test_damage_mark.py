@@ -9,7 +9,9 @@ from harness.rules import Rules
 
 from paxoskv.backup.export import export
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle.run import REVIEW_S_MIN
 from paxoskv.server.scrubber import DISK_INTERVAL_S, INTERVAL_S
 from paxoskv.sim.memory_storage import MemoryStorage
 from paxoskv.sim.system import disk
@@ -161,7 +163,7 @@ def test_read_errors_that_pass_on_all_nodes_leave_no_mark(mode):
 
 @both_modes
 @rules.catches(
-    "V5", "no check", "server.lifecycle.marks:clear_if_disproved", "await directory.check_from_disk()", "pass", "paxos"
+    "V5", "no check", "server.lifecycle.marks:clear_if_disproved", "await directory.check_from_disk()", "10**9", "paxos"
 )
 def test_a_mark_for_real_damage_survives_every_start(mode):
     async def script(stage, _):
@@ -173,6 +175,52 @@ def test_a_mark_for_real_damage_survives_every_start(mode):
         assert stage.log(3).count("mark kept") == 2
 
     run(script, mode)
+
+
+@rules.catches("V5", "commits are not counted", "server.lifecycle.marks:clear_if_disproved", "commits <", "0 >")
+def test_a_mark_stays_if_the_intact_files_lack_the_latest_commits():
+    async def script(stage, _):
+        server = stage.server(3)
+        earlier = server.drive.take_image()
+        await fail_reads_until_marked(stage, 3)
+        await stage.stop(1, 2)
+        server.drive.restore(earlier._replace(files=server.drive.files))
+        server.start()
+        await asyncio.sleep(2)
+        assert (marked(stage), server.is_running) == ([3], False)
+
+    run(script)
+
+
+@both_modes
+def test_nodes_that_wait_to_rejoin_check_again_until_the_read_errors_have_ended(mode):
+    async def script(stage, _):
+        await fail_reads_until_marked(stage, 1, 2, 3)
+        for server in stage.cluster.servers:
+            start_with_rejoin(server)
+        await asyncio.sleep(2 * REVIEW_S_MIN)
+        end_read_errors(stage, 1, 2, 3)
+        await stage.until(lambda: not marked(stage), 2 * REVIEW_S_MIN)
+        assert await read(stage) == {b"v"}
+
+    run(script, mode)
+
+
+def test_a_journal_that_a_bug_cannot_replay_starts_no_rejoin(monkeypatch):
+    def fail(*_):
+        raise TypeError("injected")
+
+    async def script(stage, _):
+        await stage.stop(3)
+        with monkeypatch.context() as patch:
+            patch.setattr(PaxosEngine, "recover", fail)
+            patch.setattr(stage.world, "fail", lambda *_: None)  # No fault of the simulator excuses this exit.
+            start_with_rejoin(stage.server(3))
+            await asyncio.sleep(10)
+        assert "suspect a bug" in stage.server(3).exit_reason
+        assert (marked(stage), stage.cluster.map.ids) == ([], (1, 2, 3))
+
+    run(script)
 
 
 ANY_MARK = ("storage.directory.lost_votes:can_be_disproved", "evidence.startswith(UNUSABLE) or", "True or")

@@ -6,6 +6,7 @@ import pytest
 
 from paxoskv.server.lifecycle.readiness import PEERS_WAIT_S, wait_until_started
 from sim.system.changes import edit_settings, replace_disk
+from sim.system.faults import leader_of
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -89,3 +90,19 @@ def test_the_start_of_a_refused_node_does_not_complete(mode, mistake):
         assert await start(stage, server, within_s=3 * PEERS_WAIT_S) is None
 
     run(script, mode)
+
+
+def test_the_start_of_a_raft_follower_lasts_until_it_has_caught_up():
+    async def script(stage, kv):
+        behind, other = {1, 2, 3} - {leader_of(stage)}
+        await stage.stop(behind)
+        for part in range(6):
+            await kv.put_many({f"key/{part}/{number}": bytes(20_000) for number in range(100)})
+        stage.limit_bandwidth(4_000_000, behind)
+        began = stage.now
+        assert await start(stage, behind, within_s=60) == "started"
+        assert stage.now - began > PEERS_WAIT_S
+        await stage.stop(other)
+        await kv.put("key", "value", timeout=1)
+
+    run(script, "raft")
