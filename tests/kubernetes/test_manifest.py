@@ -98,6 +98,11 @@ class Cluster:
     def check_gone(self):
         self.until(lambda: not self.kubelet.api.list("pods"))
 
+    def delete_namespace(self):
+        """Wait only for the pods. The controller then looks at the namespace again at its next periodic sync."""
+        self.run(f"kubectl delete namespace {NAMESPACE} --wait=false")
+        self.check_gone()
+
     def finish(self):
         self.load.finish()
         assert self.kubelet.fewest_running >= 2, "a majority of the pods was down"
@@ -243,14 +248,14 @@ def test_deleting_ends_although_a_pod_is_down_and_a_rollout_waits(cluster, comma
 def test_deleting_the_namespace_of_a_healthy_cluster_ends(cluster):
     cluster.deploy()
     cluster.finish()
-    cluster.run(f"kubectl delete namespace {NAMESPACE} --timeout=3m")
-    cluster.check_gone()
+    cluster.delete_namespace()
+    cluster.run(f"kubectl wait --for=delete namespace/{NAMESPACE} --timeout=6m")
 
 
 def test_a_client_in_another_namespace_reaches_every_node_once_they_advertise_qualified_names(cluster, network):
     def back_up():
         command = ["backup", "--json", "--timeout=2", f"--endpoints=paxoskv.{NAMESPACE}.svc:7401", "new.backup"]
-        return json.loads(host.check(BIN / "paxoskv", *command))["atomic"]
+        return json.loads(host.check(BIN / "paxoskv", *command).splitlines()[-1])["atomic"]
 
     cluster.kubelet.other_namespace.append(host := network.add_host("elsewhere"))
     cluster.deploy()
@@ -356,7 +361,7 @@ def test_a_cluster_of_0_5_0_adopts_the_manifest_and_then_needs_no_account(cluste
     cluster.run(WAIT)
     assert set(before.values()).isdisjoint(cluster.uids().values())
     cluster.finish()
-    cluster.run(f"kubectl delete namespace {NAMESPACE} --timeout=3m")
+    cluster.delete_namespace()
 
 
 def test_the_manifest_of_0_5_0_works_with_the_new_image(cluster, image):
@@ -366,7 +371,7 @@ def test_the_manifest_of_0_5_0_works_with_the_new_image(cluster, image):
     cluster.run(DEPLOY)
     assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
     cluster.finish()
-    cluster.run(f"kubectl delete namespace {NAMESPACE} --timeout=3m")
+    cluster.delete_namespace()
 
 
 def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, image):

@@ -4,11 +4,12 @@ import random
 import shutil
 
 import pytest
+from storage.test_recheck import crash
 from storage.test_scrub import KEYS, filled, flip_bit, large_store, no_pause  # noqa: F401 (a fixture)
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
-from paxoskv.storage.directory import datafile, integrity
+from paxoskv.storage.directory import datafile, integrity, walfile
 from paxoskv.storage.errors import Unusable
 
 WAL = "paxoskv.db-wal"
@@ -83,3 +84,16 @@ async def test_damage_after_an_early_crash_is_not_blamed_on_the_wal(sqlite_kit):
     flip_bit(sqlite_kit)
     with pytest.raises(Unusable, match="checksum"):
         await sqlite_kit.open()
+
+
+async def test_the_index_that_a_killed_check_has_put_aside_is_not_used_for_a_later_wal(sqlite_kit):
+    """An earlier release may run in between, and does not know the file."""
+    storage = await filled(sqlite_kit)
+    await crash(sqlite_kit, storage)
+    with walfile.keeping_index(sqlite_kit.folder / datafile.FILE) as kept:
+        earlier = kept.read_bytes()
+    await crash(sqlite_kit, await sqlite_kit.open())
+    (sqlite_kit.folder / kept.name).write_bytes(earlier)
+    with walfile.keeping_index(sqlite_kit.folder / datafile.FILE) as current:
+        assert current.read_bytes() != earlier
+    assert [path.name for path in sqlite_kit.folder.glob("*-shm*")] == ["paxoskv.db-shm"]

@@ -9,6 +9,7 @@
 
 import asyncio
 import contextlib
+import math
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -49,8 +50,11 @@ def issue_ticket(directory: DataDirectory) -> Ticket:
     return ticket
 
 
-async def join(startup: Startup, ask: Ask, log: Log) -> None:
-    """Wait for admission and prepare the data directory. Raises PaxosKVError if the request can never succeed."""
+async def join(startup: Startup, ask: Ask, log: Log, wait_s: float = math.inf) -> None:
+    """Wait for admission and prepare the data directory. Raises PaxosKVError if the request can never succeed.
+
+    After `wait_s` without an admission, return with the ticket in place. No request is then in flight.
+    """
     own, directory = startup.joining_node(), startup.directory
     tls = NodeTls(own.tls_dir, log)
     with directory.locked():
@@ -74,7 +78,9 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         with contextlib.closing(port), contextlib.ExitStack() as stack:
             # The node may be waiting for the operator to correct its certificate.
             stack.callback(asyncio.ensure_future(tls.reload_on_change()).cancel)
-            admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log)
+            admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log, wait_s)
+        if admission is None:
+            return
         if is_damaged:
             # Not before the admission: without a majority there is none, and `salvage` needs these files.
             aside = directory.set_aside_damaged(f"damaged-{disk[:8]}")
@@ -83,9 +89,12 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 
 
-async def _wait_for_admission(ask: Callable[[], Awaitable[JoinReply]], log: Log) -> Admission:
-    logged, retry_s = "", _RETRY_S_MIN
-    while True:
+async def _wait_for_admission(
+    ask: Callable[[], Awaitable[JoinReply]], log: Log, wait_s: float = math.inf
+) -> Admission | None:
+    now = current_machine().monotonic
+    logged, retry_s, deadline = "", _RETRY_S_MIN, now() + wait_s
+    while now() < deadline:
         try:
             reply = await ask()
         except PaxosKVError as error:
@@ -100,6 +109,7 @@ async def _wait_for_admission(ask: Callable[[], Awaitable[JoinReply]], log: Log)
             log.warning("waiting to join", reason=reply.reason)
         await asyncio.sleep(retry_s)
         retry_s = min(1.5 * retry_s, _RETRY_S_MAX)
+    return None
 
 
 async def _create_member(directory: DataDirectory, disk: str, admission: Admission, settings: SavedSettings) -> None:

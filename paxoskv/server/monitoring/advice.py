@@ -25,7 +25,7 @@ REFUSALS: Final = {
     peer_refusal.DIFFERENT_DISK: Advice(
         "The node `has a different disk from the one this cluster knows`, usually an empty one",
         "If the wrong volume is mounted, stop the node, mount the right one, and start the node. If its data is gone, "
-        "replace the node while the others have a quorum.",
+        "replace the node while the others have a quorum, for example by restarting it with `--rejoin`.",
     ),
     peer_refusal.LOST_VOTES: Advice(
         "The node `has lost votes`, because it runs on an outdated copy of its data directory",
@@ -71,7 +71,7 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
         )
     if _is_forming(view) and (down or not any([each.state == REFUSED for each in view.reports])):
         step = f"Start {name_nodes(down)}" if down else "Check the links between the nodes"
-        return f"{step}. No node that answers has data yet, and a new cluster serves once all its nodes have connected."
+        return f"{step}. No node that answers has data. If this is a new cluster, all its nodes must connect once."
     if down:
         return (
             f"Start or reconnect {name_nodes(down)}. If that fails, keep all data directories, and see {_TROUBLESHOOT}."

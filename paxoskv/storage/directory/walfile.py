@@ -136,9 +136,13 @@ def keeping_index(database: Path) -> Iterator[Path]:
 
     Only the index that the node has left shows whether the WAL's last commit is damaged, and SQLite would rebuild it.
     The next start would then pass without that commit. After a crash in between, the index is still where it was put.
+    That name has the WAL's salt, because an earlier release may run next, and would leave an old WAL's index there.
     """
-    index = database.with_name(database.name + "-shm")
-    kept = index.with_name(index.name + ".kept")
+    index, wal = (database.with_name(database.name + suffix) for suffix in ("-shm", "-wal"))
+    log = read_log(wal) if size(wal) else None
+    kept = index.with_name(f"{index.name}.{log.salt.hex() if log else 'none'}")
+    for other in set(index.parent.glob(f"{index.name}.*")) - {kept}:
+        other.unlink()
     if index.exists() and not kept.exists():
         os.rename(index, kept)
     try:
