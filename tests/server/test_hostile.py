@@ -202,7 +202,7 @@ async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalC
     assert "nodes 1, 2, 3, 4," in more
     longer = await _refusal(cluster, replace(right, value_bytes_max=2 << 20))
     assert "value_bytes_max = 2097152" in longer
-    assert "key_bytes_max = 7, this node's 1024" in await _refusal(cluster, replace(right, key_bytes_max=7))
+    assert "key_bytes_max = 7, but that of node 1 has 1024" in await _refusal(cluster, replace(right, key_bytes_max=7))
     assert "runs as node 1" in await _refusal(cluster, replace(right, node=1))
     assert "node 9 is not in" in await _refusal(cluster, right)
 

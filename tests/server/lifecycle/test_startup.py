@@ -274,8 +274,7 @@ async def test_join_does_not_supersede_a_database_that_is_in_use_damaged_or_lost
     with DataDirectory(data).locked(), pytest.raises(StorageError, match="is in use"):
         joining.must_join()
     (data / datafile.FILE).write_text("damaged")
-    with pytest.raises(StorageError, match="is damaged"):
-        joining.must_join()
+    assert not joining.must_join()  # Opening the database refuses it.
     (data / datafile.FILE).unlink()
     assert not joining.must_join()
 

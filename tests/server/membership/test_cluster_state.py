@@ -213,7 +213,7 @@ async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutan
     edit_members(cluster, replacing=[3])
     with planted(CHANGES_BY_RESTART) if is_mutated else contextlib.nullcontext():
         one, _ = await cluster.start(1), await cluster.start(2)
-        await eventually_async(lambda: one.peers.has_quorum() or one.peers.refusal())
+        await eventually_async(lambda: one.peers.has_quorum() or one.peers.links[2].refusal)
     assert one.peers.has_quorum() != is_mutated
 
 

@@ -1,7 +1,8 @@
 """The migration mechanism, driven by invented future formats. `tests/compat` migrates released data."""
 
-import contextlib
-import sqlite3
+import asyncio
+import sys
+from subprocess import PIPE
 
 import pytest
 
@@ -53,15 +54,24 @@ async def test_a_newer_format_that_is_only_in_the_wal_is_refused_untouched(sqlit
     assert {path: path.read_bytes() for path in before} == before
 
 
+READER = """
+import sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.execute("BEGIN").execute("SELECT * FROM meta").fetchall()
+print(flush=True)
+sys.stdin.readline()
+"""
+
+
 async def test_storage_does_not_open_until_the_header_has_the_new_format(sqlite_kit, monkeypatch):
     await (await sqlite_kit.open()).close()
     path = sqlite_kit.folder / datafile.FILE
     monkeypatch.setattr(formats, "MIGRATIONS", (*MIGRATIONS, Migration(NEXT)))
-    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as reader:
-        reader.execute("BEGIN")
-        reader.execute("SELECT * FROM meta").fetchall()
-        for _ in range(2):  # The second attempt finds the step committed.
-            with pytest.raises(StorageError, match="another program"):
-                await sqlite_kit.open()
+    reader = await asyncio.create_subprocess_exec(sys.executable, "-c", READER, path, stdin=PIPE, stdout=PIPE)
+    await reader.stdout.readline()
+    for _ in range(2):  # The second attempt finds the step committed.
+        with pytest.raises(StorageError, match="another program"):
+            await sqlite_kit.open()
+    await reader.communicate(b"\n")
     await sqlite_kit.open()
     assert integrity.read_header_format(path) == NEXT
