@@ -65,10 +65,10 @@ def scenario_runner() -> Iterator[RunScenario]:
 
 
 @contextlib.contextmanager
-def running(system: AnySystem, nodes: int = 3) -> Iterator[AnySystem]:
+def running(system: AnySystem, nodes: int = 3, zones: int = 0) -> Iterator[AnySystem]:
     """Run a cluster in a temporary directory."""
     with tempfile.TemporaryDirectory() as folder:
-        system.start(Layout(node_folders(Path(folder), nodes)))
+        system.start(Layout(node_folders(Path(folder), nodes), zones=zones))
         try:
             yield system
         finally:

@@ -1,4 +1,4 @@
-"""A store of 5 million keys on three Paxos nodes with the default cache, beside etcd. Linux only, and as root.
+"""A store of 5 million keys on three Paxos nodes beside etcd. Linux only, and as root.
 
 Each system is measured with its database files in the page cache (warm), and just after they were evicted (cold).
 Every sample begins on a quiet machine. It takes about 25 minutes, 10 GB of memory and 12 GB of disk.
@@ -214,7 +214,9 @@ def _compare(cluster: Leaderless, etcd: Etcd | None, load: Load, quick: bool) ->
     return columns
 
 
-def measure(quick: bool, compiled: bool = False, large_keys: Sequence[int] = (_LARGE_KEYS,)) -> Figures:
+def measure(
+    quick: bool, compiled: bool = False, large_keys: Sequence[int] = (_LARGE_KEYS,), cache_bytes: str = ""
+) -> Figures:
     """Grow both stores to each size, load them alternately, and take a backup. A quick run leaves out etcd."""
     sizes, load = ([5000], replace(_LOAD, seconds=0.2)) if quick else (sorted(large_keys), _LOAD)
     cluster, etcd = CompiledLeaderless() if compiled else Leaderless(), None if quick else Etcd()
@@ -224,7 +226,7 @@ def measure(quick: bool, compiled: bool = False, large_keys: Sequence[int] = (_L
         for system in filter(None, (cluster, etcd)):
             _say(str(system.install()))
             stack.callback(system.stop)
-            system.start(Layout(node_folders(folder / system.name, 3)))
+            system.start(Layout(node_folders(folder / system.name, 3), cache_bytes=cache_bytes))
         for stored, keys in zip([0, *sizes], sizes, strict=False):
             _say(f"filling to {keys:,} keys")
             asyncio.run(_fill(cluster, range(stored, keys)))
@@ -242,6 +244,7 @@ if __name__ == "__main__":
     main = command(__doc__, measure, lambda figures: show(figures, "By number of keys", "value", digits=2))
     main.params += [
         click.Option(["--compiled"], is_flag=True, help="Use the compiled build."),
+        click.Option(["--cache-bytes"], metavar="SIZE", default="", help="Each node's cache, if not the default."),
         click.Option(
             ["--large-keys"],
             type=click.IntRange(1),

@@ -5,6 +5,8 @@ x-node: &node
   build:
     context: ..
     dockerfile: deploy/Dockerfile
+  # Runs the nodes that cluster.toml lists for this service: at first one, and more to use more cores.
+  command: [host]
   configs:
     - source: cluster
       target: /etc/paxoskv/cluster.toml

@@ -1,7 +1,7 @@
 #!/bin/sh
 # The `paxoskv` command of the image. A command in a node's container inherits the node's variables. If the node has
 # TLS, the command trusts the node's CA, and calls it by a name in its certificate instead of the loopback address.
-if [ -n "${PAXOSKV_TLS_DIR-}" ] && [ "${1-}" != serve ] && [ "${1-}" != gateway ]; then
+if [ -n "${PAXOSKV_TLS_DIR-}" ] && [ "${1-}" != serve ] && [ "${1-}" != host ] && [ "${1-}" != gateway ]; then
     export PAXOSKV_TLS_CA="${PAXOSKV_TLS_CA-$PAXOSKV_TLS_DIR/ca.crt}"
     names=${PAXOSKV_ADVERTISE_CLIENT-}
     if [ -z "$names" ] && [ -r "${PAXOSKV_CONFIG-}" ]; then

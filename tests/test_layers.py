@@ -48,6 +48,7 @@ ALLOWED = {
     "server.redis.scripting": {"core"},
     "client": {"core", "core.cluster", "core.watch", "wire", "wire.net", "wire.security"},
     "sync": {"client"},
+    "host": {"core", "server", "tools.local", "wire.net"},
     "gateway": {*SERVER, "core", "core.cluster", "transactions", "wire", "wire.net", "client"},
     "sim": {
         *(*ENGINES, *WIRE, *SERVER),
@@ -185,7 +186,9 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
     paths = sorted((PACKAGE / package).rglob("*.py"))
     assert paths
     for path in paths:
-        assert not impure_uses(path.read_text(encoding="utf-8")), path
+        # The record table uses a key's hash only as a dictionary does. No engine iterates over that table.
+        allowed = {"hash"} if path == PACKAGE / "core/records/table.py" else set()
+        assert impure_uses(path.read_text(encoding="utf-8")) == allowed, path
 
 
 def test_the_clients_failure_policy_uses_no_clock_or_io() -> None:

@@ -50,7 +50,7 @@ _MODULES = {
     **dict.fromkeys(_BACKUP_COMMANDS, "cluster.backup"),
     **{name: f"data.{name}" for name in ("txn", "watch", "lock", "export")},
     **{name: f"cluster.{name}" for name in ("cluster", "config", "serve", "status", "health", "member", "raft")},
-    **{name: f"cluster.{name}" for name in ("certs", "user", "gateway")},
+    **{name: f"cluster.{name}" for name in ("certs", "user", "gateway", "host")},
     **{name: f"lab.{name}" for name in ("demo", "bench", "compare", "verify", "simulate", "explore", "film")},
     "check": "check",
     "import": "data.import_",
@@ -60,6 +60,7 @@ _SECTIONS = {
     "Run a cluster": {
         "cluster": "Run a whole cluster on this machine.",
         "config": "Write a cluster.toml for a list of hosts, or edit its hosts.",
+        "host": "Run all nodes of this host, one for each core to use.",
         "serve": "Run one node of a cluster.",
         "gateway": "Serve Redis and HTTP clients without stalls.",
         "status": "Show the state of each node.",

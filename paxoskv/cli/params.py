@@ -29,6 +29,15 @@ class Size(click.ParamType[int]):
         return size
 
 
+class SizeOrAuto(click.ParamType[int | str]):
+    """A `Size`, or the word "auto"."""
+
+    name = "size"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int | str:
+        return "auto" if str(value).strip().lower() == "auto" else Size().convert(value, param, ctx)
+
+
 class ElectionTimeout(click.ParamType[float]):
     """A duration that cluster.toml accepts as `election_timeout`."""
 

@@ -15,6 +15,7 @@ from paxoskv.core.scan_budget import ScanBudget
 
 if TYPE_CHECKING:
     from paxoskv.core.records.bloom import StoredKeys
+    from paxoskv.core.records.cache import RecordCache
     from paxoskv.core.scan import ScanOperation
 
 MODE_NAMES: Final = ("paxos", "raft")
@@ -154,11 +155,19 @@ class Persistence(Protocol[EntryT]):
         for `effects.loads`, which would split its batches.
         """
 
+    def keys_to_warm(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return those of the keys that are neither cached nor being loaded. The driver may pass their current records
+        to `loaded`, with no other call in between."""
+
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
-        """Deliver the records that `effects.loads` or `keys_to_load` requested."""
+        """Deliver the records that `effects.loads`, `keys_to_load` or `keys_to_warm` requested."""
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
         """Deliver the records of a range request. `after` is the last key examined, or None at the end."""
+
+    @property
+    def cache(self) -> "RecordCache[Any]":
+        """The record cache. The driver may read its figures, and change `cache_bytes`."""
 
     @property
     def key_filter(self) -> "StoredKeys":

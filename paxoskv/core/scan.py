@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Sequence
 from heapq import merge
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Scan
@@ -19,6 +19,9 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.slots import SLOTS, is_in_slots
+
+if TYPE_CHECKING:
+    from paxoskv.core.records.table import RecordTable
 
 PAGE_KEYS_MAX: Final = Capacity().page_keys
 FEW_KEYS: Final = 256
@@ -213,7 +216,7 @@ class ScannableCache(Protocol):
     """Number of checkpoints begun."""
 
     @property
-    def resident(self) -> Container[bytes]:
+    def resident(self) -> "RecordTable[Any]":
         """The resident keys, which include all unsaved keys."""
 
     @property
@@ -304,7 +307,7 @@ class LocalPages:
             return False
         newer = order.first(request.start, stored[-1] if len(stored) == limit else request.end, limit)
         keys = sorted({*stored, *newer})[:limit] if newer else stored
-        if not all(map(self._records.resident.__contains__, keys)):
+        if not self._records.resident.has_all(keys):
             return False
         request.found(keys, {}, after(keys[-1]) if len(keys) == limit else None)
         return True
@@ -360,7 +363,7 @@ class LocalPages:
                     # The scanned record may be stale: a newer one may have been saved and evicted meanwhile.
                     blobs.pop(key, None)
                     unsaved.append(key)
-            self._was_in_memory = all(map(resident.__contains__, blobs))
+            self._was_in_memory = resident.has_all(list(blobs))
             if assumes_resident and not self._was_in_memory:
                 self._waiting.appendleft(request._replace(assumes_resident=False))
                 continue

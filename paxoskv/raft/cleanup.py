@@ -79,7 +79,8 @@ class Cleanup:
             self.scheduler.tick()
             if is_leader:
                 machine, is_behind = self._machine, self.scheduler.is_behind
-                self.sweep.tick(now, machine.expiry_seen, is_behind, machine.records.estimated_count, machine.applied)
+                state = (machine.sweepable, self._election.term)
+                self.sweep.tick(now, machine.expiry_seen, is_behind, machine.records.estimated_count, state)
             self._purge.tick(self._election.term)
 
     @property

@@ -17,7 +17,7 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity, Flow
 from paxoskv.core.operations import Operation
 from paxoskv.core.records.bloom import StoredKeys
-from paxoskv.core.records.cache import NEGATIVE_MAX
+from paxoskv.core.records.cache import NEGATIVE_MAX, RecordCache
 from paxoskv.core.scan import LocalPages, ScanOperation
 from paxoskv.core.scan_budget import ScanBudget
 from paxoskv.raft import messages
@@ -417,6 +417,10 @@ class RaftEngine:
     # Storage reads.
 
     @property
+    def cache(self) -> RecordCache[Any]:
+        return self.records
+
+    @property
     def key_filter(self) -> StoredKeys:
         return self.records.stored
 
@@ -429,6 +433,9 @@ class RaftEngine:
     ) -> list[bytes]:
         """Return no keys. Records load while an entry is replicated or a read is confirmed, which splits no batch."""
         return []
+
+    def keys_to_warm(self, keys: Sequence[bytes]) -> list[bytes]:
+        return [key for key in keys if key not in self.records.resident and not self.loads.is_loading(key)]
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)

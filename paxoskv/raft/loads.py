@@ -30,6 +30,10 @@ class Loads:
                 self._loading.add(key)
                 self._wanted.append(key)
 
+    def is_loading(self, key: bytes) -> bool:
+        """Whether a load of the key is queued or in flight."""
+        return key in self._loading
+
     def load_one(self, key: bytes) -> None:
         """Queue a load for one key."""
         self.load((key,))

@@ -68,6 +68,8 @@ class StateMachine:
         self.applied_operations = 0
         self.bytes_left = sys.maxsize
         """Remaining budget for new values in this iteration. A small append can copy a large value."""
+        self.sweepable = 0
+        """Counts the writes after which a sweep could find something: those with an expiry or a guard."""
         self.expiry_seen = False
         """Whether any value with an expiry has been applied."""
         self.expiring: list[Record] = []
@@ -153,7 +155,7 @@ class StateMachine:
         """Return the position of the next operation whose record must be loaded, or the batch's length."""
         resident = self.records.resident
         keys = batch.keys
-        if self.records.complete or all(map(resident.__contains__, keys)):
+        if self.records.complete or resident.has_all(keys):
             return len(keys)
         return next((at for at in range(self._operations, len(keys)) if keys[at] not in resident), len(keys))
 
@@ -279,6 +281,7 @@ class StateMachine:
             record.version = version
             record.expires_at = expires_at
             if expires_at:
+                self.sweepable += 1
                 self.expiry_seen = True
                 self.expiring.append(record)
             size += len(value or b"") - len(old or b"")
@@ -301,6 +304,7 @@ class StateMachine:
         is_ordinary = not cell.guard and cell.version in (0, version)
         guarded = None if is_ordinary else Guarded(cell.version, cell.guard)
         self.records.update(record, cell.value, version, cell.expires_at, guarded)
+        self.sweepable += 1
         if cell.expires_at:
             self.expiry_seen = True
             self.expiring.append(record)

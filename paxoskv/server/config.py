@@ -149,6 +149,10 @@ class Options:
     """Whether Redis clients may run Lua scripts."""
     is_cache_given: bool = False
     """Whether `cache_bytes` takes precedence over cluster.toml."""
+    stop_with_host: bool = False
+    """All nodes of this host get SIGTERM together, and none restarts until all have stopped."""
+    host_memory_bytes: int = 0
+    """With `--cache-bytes auto`: the memory of this host or its control group, which its nodes share."""
     script_worker: "Worker | None" = None
     """Evaluates Redis scripts and transactions in place of a child process. The simulator sets it."""
 

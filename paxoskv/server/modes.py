@@ -7,8 +7,10 @@ from typing import Any, Final
 
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.records import Record as PaxosRecord
 from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
+from paxoskv.raft.records import Record as RaftRecord
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.membership.first_map import first_map
 from paxoskv.storage.contract import Storage
@@ -25,6 +27,8 @@ class Mode:
 
     codec: peer.Codec[Any]
     build: Callable[[ClusterConfig, int, Options, Storage], ClusterEngine[Any]]
+    record_type: type
+    """The class of the records in its cache."""
     own_bytes: int
     """Measured memory use outside the record cache, with small values (docs/guides/tune.md)."""
 
@@ -79,7 +83,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
 
 
 MODES: Final[Mapping[str, Mode]] = {
-    "paxos": Mode(paxos.CODEC, _paxos, own_bytes=96 * 1024 * 1024),
+    "paxos": Mode(paxos.CODEC, _paxos, PaxosRecord, own_bytes=96 * 1024 * 1024),
     # Includes the log and the entries that a lagging follower has not applied.
-    "raft": Mode(raft.CODEC, _raft, own_bytes=352 * 1024 * 1024),
+    "raft": Mode(raft.CODEC, _raft, RaftRecord, own_bytes=352 * 1024 * 1024),
 }

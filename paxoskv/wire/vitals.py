@@ -41,6 +41,8 @@ class Condition(Struct):
     """The peers to which small packets pass and large ones do not."""
     cpu_load: float | None = None
     """The share of one core that its event loop has used lately. None until it has run for a whole window."""
+    idle_cores: float | None = None
+    """How many of the cores that it may use were idle in that window. Only a Paxos node on Linux reports this."""
     preferred_over: tuple[int, ...] = ()
     """The other replicas of the keys whose preferred node it is. Empty in Raft mode, and while keys are spread."""
     clients: int | None = None

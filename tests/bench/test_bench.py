@@ -242,6 +242,9 @@ BUSY_METRICS = ["writes per s", "p99 ms", "slowest ms", "worst ms", "errors"]
             "3 nodes",
             {key: ["value"] for key in ("CPU ms per s", "busiest node's", "connections", "frames per s", "kB per s")},
         ),
+        ("cores", 8, "transact on two keys", {count: ["us", "over one"] for count in ("1", "2")}),
+        ("leader", 3, "3 replicas, 4 KiB", {name: ["us", "over others", "over Paxos"] for name in ("Paxos", "Raft")}),
+        ("filling", 2, "evicting", {key: ["value"] for key in ("keys", "median ms", "slowest ms")}),
         ("non_replica", 6, "SET, clients: 1, p50 ms", {key: ["value"] for key in ("replica", "non-replica", "ratio")}),
         (
             "planned_changes",

@@ -75,7 +75,11 @@ def test_pages_match_a_model_under_writes_checkpoints_and_evictions(budget, monk
     ("where", "old", "new"),
     [
         ("scan:LocalPages._serve_from_listings", "if newer else", "if False else"),
-        ("scan:LocalPages._serve_from_listings", "if not all(", "if False and all("),
+        (
+            "scan:LocalPages._serve_from_listings",
+            "if not self._records.resident.has_all(",
+            "if False and self._records.resident.has_all(",
+        ),
         ("listings:Listings.first", "is_covered or len(keys) == count", "True"),
         ("listings:Listings.first", "not position % 2", "False"),
     ],

@@ -101,6 +101,7 @@ TLS = {"PAXOSKV_TLS_DIR": "/tls", "PAXOSKV_CONFIG": str(DEPLOY / "cluster.toml")
         ("health", TLS | {"PAXOSKV_ENDPOINTS": "other:1", "PAXOSKV_TLS_CA": "other.crt"}, "other:1 other.crt"),
         ("health", {"PAXOSKV_TLS_DIR": "/tls"}, "127.0.0.1:7401 /tls/ca.crt"),
         ("serve", TLS, "127.0.0.1:7401 unset"),
+        ("host", TLS, "127.0.0.1:7401 unset"),
     ],
 )
 def test_a_command_in_a_container_with_tls_uses_the_names_and_ca_of_its_node(tmp_path, command, variables, expected):

@@ -244,7 +244,7 @@ def run_compose(hosts, line):
                 [config] = service["configs"]
                 source = DEPLOY / COMPOSE["configs"][config["source"]]["file"]
                 hosts.write(host, config["target"], source.read_text())
-                command = f"{image_command('ENTRYPOINT')} {image_command('CMD')}"
+                command = f"{image_command('ENTRYPOINT')} {shlex.join(service['command'])}"
                 hosts.start(host, command, IMAGE_VARIABLES | service["environment"])
             hosts.wait_ready()
         case ["rm", "--stop", "--force", name]:

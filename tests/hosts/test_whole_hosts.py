@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import re
 import shlex
 import shutil
 import subprocess
@@ -10,7 +9,7 @@ import sys
 
 import pytest
 from harness.examples import commands, is_shown, transcript
-from harness.manual import example, read_page
+from harness.manual import example
 from harness.waiting import eventually
 from hosts import clients
 from hosts.cluster import PAXOSKV
@@ -23,8 +22,10 @@ from paxoskv.core.cluster.placement import preferred_nodes
 GUIDE = "docs/guides/hosts.md"
 DEPLOY_GUIDE = "docs/guides/deploy.md"
 NAMES = ("host-a", "host-b", "host-c")
-START_ONE = example(DEPLOY_GUIDE, "systemctl enable --now")
-START_THREE = example(GUIDE, "systemctl enable --now")
+START = example(DEPLOY_GUIDE, "systemctl enable --now")
+START_UNITS = example(GUIDE, "enable --now paxoskv.target")
+STOP = example(GUIDE, "systemctl stop paxoskv\n")
+RESIZE = example(GUIDE, "set-nodes-per-host 3")
 [APPLY] = commands(example(GUIDE, "member apply --config cluster.toml\n"))
 # The largest bound in tests/sim/system/test_no_stall.py for a single key.
 NO_STALL_S = 0.25
@@ -33,8 +34,8 @@ NO_STALL_S = 0.25
 class Site:
     """The hosts, and the operator's machine, which also runs the load."""
 
-    def __init__(self, network, has_one_node=False, mode="paxos"):
-        self.has_one_node, self.mode = has_one_node, mode
+    def __init__(self, network, has_one_node=False, mode="paxos", start=START):
+        self.has_one_node, self.mode, self._start = has_one_node, mode, start
         self.network, self.app = network, network.add_host("app")
         self.machines = {}
         if has_one_node:
@@ -54,7 +55,7 @@ class Site:
 
     def install(self, name):
         shutil.copy(self.app.directory / "cluster.toml", self.machines[name].host.directory)
-        self.on(name, START_ONE if self.has_one_node else START_THREE)
+        self.on(name, self._start)
 
     def on(self, name, block):
         for line in commands(block):
@@ -90,7 +91,7 @@ class Site:
     def lose(self, name):
         self.network.unplug(self.machines[name].host)
         for process in self.machines[name].processes.values():
-            process.kill()
+            process.kill()  # The nodes stop with their supervisor, but nobody hears of that.
 
     def replace(self, name, successor):
         """Replace a host with a new machine. Return the members' ids."""
@@ -145,16 +146,16 @@ def test_a_host_is_lost_without_a_stall_and_is_replaced(site):
 
         # The counts must now come from the new host too.
         site.wait_until_safe("host-a")
-        site.on("host-a", example(GUIDE, "systemctl stop paxoskv.target\n"))
+        site.on("host-a", STOP)
         slowest_call_s()
 
 
 def test_hosts_are_restarted_added_reused_and_removed(site):
     with site.load():
         eventually(lambda: site.expect(example(GUIDE, "health --without")) or True, interval_s=1)
-        site.on("host-a", example(GUIDE, "systemctl stop paxoskv.target\n"))
+        site.on("host-a", STOP)
         assert not site.is_safe_to_stop("host-b")
-        site.on("host-a", example(GUIDE, "systemctl start paxoskv.target\n"))
+        site.on("host-a", example(GUIDE, "systemctl start paxoskv\n"))
         site.wait_until_safe("host-b")
 
         site.check(*commands(example(GUIDE, "config add-host")))
@@ -169,7 +170,7 @@ def test_hosts_are_restarted_added_reused_and_removed(site):
 
         [remove] = commands(example(GUIDE, "member remove host-d"))
         assert site.change(remove) == [*range(1, 7), 13, 14, 15]
-        assert site.machines["host-d"].exit_codes() == [0, 0, 0]
+        assert site.machines["host-d"].exit_codes() == [0]
         refused = site.app.run(*PAXOSKV, "member", "remove", "host-c")
         assert (refused.returncode, "several replicas of a key" in refused.stdout) == (2, True), refused.stdout
 
@@ -186,27 +187,21 @@ def test_hosts_with_one_node_are_replaced_while_running_lost_and_reused(network,
 
         site.check(*commands(example(GUIDE, "config replace-host")))
         site.wait_until_safe("host-c")
-        site.on("host-c", example(GUIDE, "data.old"))
+        site.on("host-c", example(GUIDE, "paxoskv.old"))
         site.install("host-c")
         assert site.change(APPLY) == [4, 5, 6]
 
 
-def grow_to_three_nodes_per_host(site):
-    for name in NAMES:
-        site.wait_until_safe(name)
-        site.on(name, example(GUIDE, "systemctl disable --now"))
-    site.wait_until_safe("host-a")
+def copy_file(site):
+    """Stands in for the printed `rsync` commands."""
+    for machine in site.machines.values():
+        shutil.copy(site.app.directory / "cluster.toml", machine.host.directory / "etc/paxoskv")
 
-    file = site.app.directory / "cluster.toml"
-    text = file.read_text().replace("epoch = 1\n", example(GUIDE, "epoch = 2"))
-    for node, (name, digit) in enumerate([(name, digit) for name in NAMES for digit in "23"], 4):
-        entry = example(GUIDE, "[[nodes]]").replace("id = 4", f"id = {node}").replace("host-a", name)
-        text += "\n" + re.sub(r"(?<=7[456]0)2", digit, entry)
-    file.write_text(text)
+
+def grow_to_three_nodes_per_host(site):
+    site.expect(RESIZE)
+    copy_file(site)
     site.has_one_node = False
-    for name in NAMES:
-        site.install(name)
-    assert f"`{APPLY}`" in read_page(GUIDE).partition("## Add nodes to each host")[2]
     assert site.change(APPLY) == [*range(1, 10)]
     listed = json.loads(site.check("paxoskv member list --json"))["members"]
     assert {round(each["share"], 2) for each in listed} == {0.33}
@@ -216,25 +211,35 @@ def test_hosts_go_back_to_one_node(network):
     site = Site(network, has_one_node=True)
     with site.load():
         grow_to_three_nodes_per_host(site)
-        assert site.change(*commands(example(GUIDE, "member remove 4"))) == [1, 2, 3]
-        for name in NAMES:
-            processes = site.machines[name].processes
-            assert [processes.pop(f"paxoskv@{port}").wait(60) for port in (7402, 7403)] == [0, 0]
-            site.on(name, example(GUIDE, "systemctl disable paxoskv@7402"))
+        edit = json.loads(site.check("paxoskv config set-nodes-per-host 1 --config cluster.toml --json"))
+        copy_file(site)
+        remove, apply = edit["next"][1].split(" && ")
+        assert site.change(remove) == [1, 2, 3]
+        site.check(apply)
         for name in NAMES:
             site.wait_until_safe(name)
-            site.on(name, example(GUIDE, "systemctl stop paxoskv.target\n"))
-            site.on(name, example(GUIDE, "systemctl start paxoskv.target\n"))
-            assert [*site.machines[name].processes] == ["paxoskv@7401"]
+            site.on(name, STOP)
+            site.on(name, example(GUIDE, "systemctl start paxoskv\n"))
         site.wait_until_safe("host-a")
+
+
+def test_hosts_change_from_a_unit_for_each_node_to_one_unit(network):
+    site = Site(network, start=START_UNITS)
+    with site.load():
+        for name in NAMES:
+            site.wait_until_safe(name)
+            site.on(name, example(GUIDE, "systemctl disable --now"))
+            assert [*site.machines[name].processes] == ["paxoskv"]
+        site.wait_until_safe("host-a")
+    assert site.map().ids == tuple(range(1, 10))
 
 
 def test_hosts_grow_from_one_node_to_three_and_the_first_is_replaced(network):
     site = Site(network, has_one_node=True)
     with site.load() as slowest_call_s:
         grow_to_three_nodes_per_host(site)
-        assert site.replace("host-a", "host-d") == [2, 3, *range(6, 13)]
-        assert site.machines["host-a"].exit_codes() == [0, 0, 0]
+        assert site.replace("host-a", "host-d") == [2, 3, 5, 6, *range(8, 13)]
+        assert site.machines["host-a"].exit_codes() == [0]
         site.wait_until_safe("host-b")
-        site.on("host-b", example(GUIDE, "systemctl stop paxoskv.target\n"))
+        site.on("host-b", STOP)
         slowest_call_s()

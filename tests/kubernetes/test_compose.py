@@ -8,7 +8,8 @@ import sys
 
 import pytest
 from compat.release import FIFTH
-from harness.manual import example
+from harness.downloads import check
+from harness.manual import REPOSITORY, example
 from harness.waiting import eventually
 from kubernetes import images
 from kubernetes.compose import Compose
@@ -48,11 +49,14 @@ def members(shell):
 
 
 def test_the_services_of_0_4_0_are_upgraded_and_one_is_replaced(compose, shell, load, image, released_images):
-    compose.source_image = released_images[FIFTH]
+    compose.source_image, file = released_images[FIFTH], shell.directory / "deploy/compose.yaml"
+    current = file.read_text()
+    file.write_text(check("git", "show", f"{FIFTH}:deploy/compose.yaml", cwd=REPOSITORY))
     shell.run(START)
     load.start()
     shell.run(BACK_UP)
     compose.source_image, compose.fewest_running = image, 3
+    file.write_text(current)
     shell.run(example(PAGE, "for node in"))
     assert [container.image for container in compose.containers.values()] == [image] * 3
     subprocess.check_call([sys.executable, "-c", example(PAGE, "address_remap")])
@@ -65,6 +69,16 @@ def test_the_services_of_0_4_0_are_upgraded_and_one_is_replaced(compose, shell, 
     for name in ("paxoskv-1", "paxoskv-2"):
         compose.containers[name].signal(signal.SIGKILL)
     eventually(lambda: not compose.is_healthy("paxoskv-0"))
+
+
+def test_the_containers_get_a_second_node_and_one_loses_its_volume(compose, shell, load):
+    shell.run(START)
+    load.start()
+    shell.run(example(PAGE, "set-nodes-per-host"))
+    eventually(lambda: len(members(shell)) == 6, interval_s=1)
+    shell.run(example(PAGE, "volume rm"))
+    eventually(lambda: [each["node"] for each in members(shell)] == [1, 2, 4, 5, 7, 8], timeout_s=180, interval_s=1)
+    load.finish()
 
 
 @pytest.mark.parametrize("is_secure", [False, True], ids=["plain", "tls and users"])

@@ -323,7 +323,7 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
     cluster.deploy()
     cluster.finish()
     cluster.run(example(PAGE, "--shared --host"))
-    cluster.run(example(PAGE, "--patch-file"))
+    cluster.run(example(PAGE, "kubernetes-tls.yaml"))
     (cluster.shell.directory / "password").write_text("secret")
     cluster.run(example(PAGE, "user add root"))
     load.variables |= {"PAXOSKV_TLS_CA": cluster.shell.directory / "certs/ca.crt"}
@@ -393,4 +393,32 @@ def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, i
     cluster.kubelet.images["paxoskv:next"] = image
     assert "replica-checksums" in cluster.run(example(PAGE, "paxoskv status"))
     assert set(before.values()).isdisjoint(cluster.uids().values())
+    cluster.finish()
+
+
+@pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
+def test_pods_with_two_nodes_keep_their_replicas_on_different_hosts(cluster, has_tls):
+    cluster.run(DEPLOY)
+    if has_tls:
+        cluster.run(example(PAGE, "--host paxoskv"))
+        cluster.run(example(PAGE, "kubernetes-tls.yaml"))
+        cluster.load.variables["PAXOSKV_TLS_CA"] = cluster.shell.directory / "certs/ca.crt"
+    cluster.wait_for_members(1, 2, 3)
+    cluster.load.start()
+    cluster.kubelet.fewest_running = 3
+    cluster.run(example(PAGE, "--patch-file deploy/kubernetes-cores.yaml"))
+    cluster.run(example(PAGE, "set-nodes-per-host"))
+    if has_tls:
+        cluster.run(example(PAGE, "--peer paxoskv-3"))
+    cluster.run(example(PAGE, "member apply"))
+    cluster.wait_for_members(*range(1, 7))
+    listed = json.loads(cluster.run("kubectl exec paxoskv-0 -- paxoskv member list --json 2>/dev/null"))
+    assert ({each["share"] for each in listed["members"]}, listed["shared_zones"]) == ({0.5}, [])
+
+    cluster.run(RESTART if has_tls else REPLACE)
+    cluster.wait_for_members(*(range(1, 7) if has_tls else (1, 2, 4, 5, 7, 8)))
+    cluster.run(DRAIN)
+    time.sleep(HOLD_S)
+    pods = json.loads(cluster.run("kubectl get pods -o json"))["items"]
+    assert sorted([each["spec"].get("nodeName", "") for each in pods]) == ["", "host-0", "host-1"]
     cluster.finish()

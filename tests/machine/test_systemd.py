@@ -133,7 +133,15 @@ def test_a_stop_is_clean_and_finishes_the_scripts_in_flight(machine):
     assert int(wait_for_reply("GET", "counter")) >= max(reply for reply in replies if isinstance(reply, int))
 
 
-def test_systemd_restarts_a_killed_node(machine):
+def test_the_supervisor_restarts_a_killed_node(machine):
+    [supervisor] = show(machine, "paxoskv", "MainPID")
+    machine.run(f"kill -KILL $(cat /proc/{supervisor}/task/{supervisor}/children)")
+    wait_for(lambda: "node restarts" in machine.run(WARNINGS))
+    assert wait_for_reply("GET", "greeting") == b"hello"
+    assert show(machine, "paxoskv", "MainPID") == (supervisor,)
+
+
+def test_systemd_restarts_a_killed_supervisor(machine):
     machine.run("systemctl kill --kill-whom=main --signal=KILL paxoskv")
     wait_for(lambda: show(machine, "paxoskv", "ActiveState", "NRestarts") == ("active", "1"))
     assert wait_for_reply("GET", "greeting") == b"hello"
@@ -236,12 +244,12 @@ def test_a_node_with_a_damaged_directory_stays_down_and_logs_the_error(machine):
     wait_for(lambda: "/mnt/ssd/paxoskv/data/paxoskv.db" in machine.run("journalctl -u paxoskv -p err"))
 
 
-def test_the_target_starts_and_stops_several_nodes(machine, peers):
+def test_the_target_and_then_one_unit_start_and_stop_several_nodes(machine, peers):
     peers.close()
     machine.run(f"systemctl disable --now paxoskv && rm {CLONE}/cluster.toml")
     [create] = commands(example(HOSTS_GUIDE, "config create"))
     follow(machine, [create.replace("host-a host-b host-c", " ".join(NAMES))])
-    follow(machine, commands(example(HOSTS_GUIDE, "systemctl enable --now")))
+    follow(machine, commands(example(HOSTS_GUIDE, "enable --now paxoskv.target")))
     ports = (7401, 7402, 7403)
     for port in ports:
         assert wait_for_reply("PING", port=port)
@@ -256,6 +264,11 @@ def test_the_target_starts_and_stops_several_nodes(machine, peers):
         assert show(machine, f"paxoskv@{port}", "ActiveState", "Result") == ("inactive", "success")
         machine.run(f"test -s /var/lib/paxoskv/{port}/paxoskv.db")
 
-    machine.run("systemctl start paxoskv@7401")
-    follow(machine, commands(example(HOSTS_GUIDE, "systemctl disable paxoskv@7402")))
-    assert machine.run("ls /etc/systemd/system/paxoskv.target.wants") == "paxoskv@7401.service"
+    machine.run("rm -r /etc/systemd/system/paxoskv.service.d")
+    follow(machine, commands(example(HOSTS_GUIDE, "systemctl disable --now")))
+    for port in ports:
+        with connect(port) as client:
+            assert client.ping()
+    machine.run("systemctl stop paxoskv")
+    assert show(machine, "paxoskv", "ActiveState", "Result") == ("inactive", "success")
+    assert machine.run("ls -d /var/lib/paxoskv/data || true").startswith("ls: ")

@@ -11,6 +11,7 @@ import pytest
 import paxoskv
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.scan import ScanOperation
+from paxoskv.paxos.records import Record
 from paxoskv.server import config
 from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring.logs import NodeLog
@@ -79,3 +80,19 @@ async def test_scan_pages_form_no_reference_cycles(mode: str, tmp_path: Path) ->
         server.close()
         await node.stop()
         await storage.close()
+
+
+def test_records_leave_the_collectors_sight_and_are_still_freed(collector: Collector) -> None:
+    class Payload:
+        pass
+
+    collector, record = Collector(0, Record), Record(b"key")
+    record.fast_batch = payload = Payload()
+    payload.cycle, alive = payload, weakref.ref(payload)
+    del payload
+    collector.collect(0)
+    gc.collect()
+    assert (gc.is_tracked(record), alive() is not None) == (False, True)
+    del record
+    gc.collect()
+    assert alive() is None

@@ -27,6 +27,8 @@ def warn_of_overrides(context: click.Context, file: ClusterConfig, node: int) ->
     for option, value in context.params.items():
         setting, variable = option.removeprefix("advertise_"), f"PAXOSKV_{option.upper()}"
         is_variable = context.get_parameter_source(option) is ParameterSource.ENVIRONMENT
+        if (option, value) == ("cache_bytes", "auto"):
+            continue  # A size in the file takes precedence.
         if is_variable and setting in table and not _agrees(file.node(node), setting, value):
             remedy = _DATA_REMEDY if setting == "data" else _REMEDY
             warn(

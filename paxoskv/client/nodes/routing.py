@@ -68,6 +68,8 @@ class Router:
         self.key_window = KeyWindow() if retry_writes else None
         self.transaction_window = KeyWindow(TRANSACTIONS_MAX) if retry_writes else None
         self.fence_window = KeyWindow(FENCED_MAX)
+        self.held_at: dict[bytes, float] = {}
+        """When some recent transactions' keys last needed a hold."""
         self.hedging = Hedging()
         self.timers = [Deadlines() for _ in self.hedging.delays_s]
         """One `Deadlines` for each request class, since only similar timeouts can share a timer."""

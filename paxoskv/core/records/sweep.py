@@ -27,8 +27,8 @@ _EXPIRING_PASS_S: Final = 480.0
 # Pause between passes, with and without findings.
 _PASS_S: Final = 1.0
 _IDLE_S: Final = 60.0
-# Once this many passes in a row have found nothing in an unchanged store, another would find nothing either. The pause
-# then lasts until the store changes, or for this multiple of a pass, so that a large idle store costs little CPU.
+# Once this many passes in a row have found nothing, another would find nothing either, until a key gets an expiry, a
+# tombstone, a guard or a bare promise. The pause lasts until then, or for this multiple of a pass.
 _UNCHANGED_PASSES: Final = 3
 _UNCHANGED_REST_TIMES: Final = 50
 # Timeout for a page when the disk hangs.
@@ -64,6 +64,7 @@ class Sweep:
         self._wake = 0.0
         self._number = 0
         """Number of the last page requested."""
+        self._is_page_pending = False
         self._found = self._found_before = 0
         """Number of keys to remove that this pass has found, and that the last one found."""
         self._page_count = self._page_count_before = 0
@@ -94,16 +95,17 @@ class Sweep:
         if is_behind:
             self._wake = now + _BUSY_S
             return
-        if state != self._state:
+        if state != self._state or self._is_page_pending:  # A pass whose page has timed out proves nothing.
             self._state, self._unchanged_passes = state, 0
         if not self._start and self._unchanged_passes >= _UNCHANGED_PASSES and now < self._rest_until:
             self._wake = now + _IDLE_S * self._pace
             return
         number = self._number = self._number + 1
-        self._wake = now + _TIMEOUT_S
+        self._wake, self._is_page_pending = now + _TIMEOUT_S, True
 
         def found(keys: list[bytes], blobs: dict[bytes, bytes], following: bytes | None) -> None:
             if self._number == number:
+                self._is_page_pending = False
                 self._key_count += len(keys)
                 self._schedule_next(self._inspect(keys, blobs), following)
 

@@ -148,7 +148,8 @@ class GcScheduler(Component):
         self._promises.tick()
         is_behind = self._expiry.is_behind or self._tombstone_gc.is_behind
         store = self._acceptor.store
-        state = (store.sequence, len(self._context.up))  # A returning peer makes tombstones collectable.
+        # A returning peer makes tombstones collectable, and a floor promises. A new map changes whose keys they are.
+        state = (store.sweepable, len(self._context.up), bool(self._context.floor_ballot), self._context.epoch)
         self._sweep.tick(now, store.expiry_seen, is_behind, self._acceptor.records.estimated_count, state)
 
     def deadline(self) -> float:

@@ -57,8 +57,8 @@ def _check_for_old_data(file: ClusterConfig, own: NodeConfig, may_rejoin: bool) 
         is_own = port == file.node(own.id).client.port and not (is_edit and own.id > saved.node)
         if ports != _ports_on_host(previous, saved.node) and (is_own or not is_edit):
             remedy = (
-                f"{file.path} has another number of nodes per host, and does not continue that cluster. Edit the "
-                'previous file and raise its epoch, as in "Add nodes to each host" '
+                f"{file.path} has another number of nodes per host, and does not continue that cluster. Change the "
+                "previous file with `paxoskv config set-nodes-per-host` "
                 "(docs/guides/hosts.md in the paxoskv source)."
             )
         elif is_own and state_directory and not may_rejoin:

@@ -138,14 +138,14 @@ def test_a_record_modified_during_its_flush_stays_dirty() -> None:
     cache.cache_bytes = 0
     for _ in range(2):
         cache.evict()
-    assert cache.resident == {key: record}
+    assert cache.resident.items() == [(key, record)]
 
 
 def test_a_loaded_record_does_not_replace_a_resident_one() -> None:
     cache = dirty_cache(1)
     [(key, record)] = cache.resident.items()
     assert cache.admit(key, b"older") is record
-    assert cache.resident == {key: record}
+    assert cache.resident.items() == [(key, record)]
 
 
 def test_eviction_visits_dirty_records_once_and_evicts_them_after_their_flush(

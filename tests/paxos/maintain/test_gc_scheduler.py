@@ -51,6 +51,25 @@ def cluster_after_first_sweep(capacity: Capacity | None = None) -> Cluster:
     return cluster
 
 
+def test_an_overwrite_lets_the_sweep_rest_and_a_deletion_does_not(monkeypatch) -> None:
+    monkeypatch.setattr("paxoskv.core.records.sweep._UNCHANGED_REST_TIMES", 10**6)
+    cluster = cluster_after_first_sweep()
+
+    def passes_in_five_minutes() -> int:
+        before = sum(counted(cluster, "sweeps"))
+        for _ in range(10):
+            cluster.tick(30)
+            wait(cluster, 0.1)
+        return sum(counted(cluster, "sweeps")) - before
+
+    write(cluster, range(3))
+    passes_in_five_minutes()
+    write(cluster, range(3))
+    assert passes_in_five_minutes() == 0
+    delete(cluster, range(3))
+    assert passes_in_five_minutes() >= 9
+
+
 def test_a_tombstone_unknown_to_its_home_is_collected_after_its_writer_is_replaced() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1))
     key = next(key for key in (b"a", b"b", b"c", b"d") if cluster.engine(1).context.placement.home(key) == 1)

@@ -59,7 +59,7 @@ def start(tmp_path):
 @pytest.mark.parametrize(("before", "after", "port"), [(1, 3, 7401), (1, 3, 7403), (2, 3, 7403), (3, 1, 7401)])
 async def test_a_new_layout_is_refused_until_the_old_directory_is_renamed(tmp_path, start, host, before, after, port):
     await start(layout(tmp_path, before), f"{host}:7401")
-    with pytest.raises(StorageError, match="Add nodes to each host"):
+    with pytest.raises(StorageError, match="set-nodes-per-host"):
         await start(layout(tmp_path, after), f"{host}:{port}")
     [old] = tmp_path.iterdir()
     old.rename(old.with_suffix(".old"))

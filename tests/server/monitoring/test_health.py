@@ -5,11 +5,14 @@ import json
 import random
 import time
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
 from paxoskv.cli import main
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, Unavailable
+from paxoskv.server.monitoring import health
+from paxoskv.server.monitoring.domains import Place
 from paxoskv.server.monitoring.findings import DAY_S, KINDS
 from paxoskv.server.monitoring.health import check_stop, spare_connected_nodes, spare_nodes
 from paxoskv.server.monitoring.load import LoadWindow
@@ -261,6 +264,17 @@ def test_spreading_is_advised_if_only_the_preferred_node_is_saturated(loads, is_
     reports = [each | {"cpu_load": load} for each, load in zip(linked([]), loads, strict=True)]
     reports[0]["preferred_over"] = [2, 3]
     assert (kinds(*reports), assess(reports).state) == ([("preferred-node-saturated", 1)] * is_found, "healthy")
+
+
+@pytest.mark.parametrize(
+    ("load", "idle_cores", "hosts", "count"),
+    [(0.9, 3.0, "abc", 3), (0.9, 60, "abc", 8), (0.7, 3, "abc", 0), (0.9, 1, "abc", 0), (0.9, 3, "aaa", 0)],
+)
+def test_more_nodes_are_advised_if_one_is_saturated_beside_idle_cores(load, idle_cores, hosts, count):
+    view = view_of([*linked([])[:2], report(3, [1, 2], cpu_load=load, idle_cores=idle_cores)])
+    view = msgspec.structs.replace(view, places={node: Place(host, "") for node, host in enumerate(hosts, 1)})
+    remedies = [each.remedy for each in health.judge(view).findings if each.kind == "cores-unused"]
+    assert [f"set-nodes-per-host {count} " in each for each in remedies] == [True] * bool(count)
 
 
 @pytest.mark.parametrize("fields", [{"certificate_expires_at": 1.0}, {"disk_available_bytes": 0}])

@@ -10,9 +10,11 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.lifecycle.stop_gate import QUORUM_LOSS_S, SHUTDOWN_S
+from paxoskv.server.monitoring.domains import Place
 from sim.system.faults import leader_of, pause, seen_by
 from sim.system.scripted import run
 from sim.system.test_lagging import KEYS, note_writes, shrink_queues, write
+from sim.system.test_whole_hosts import three_zones
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 LONG_S = 2 * QUORUM_LOSS_S
@@ -373,6 +375,38 @@ def test_stops_in_any_order_leave_a_majority_and_all_end(mode, nodes, seed):
     run_gated(script, mode, nodes=nodes)
 
 
+def stop_two_hosts(gap_s=0.0):
+    """Nine nodes run on three hosts. As under `paxoskv host`, a host restarts only when all its nodes have stopped."""
+    hosts = {"a": (1, 2, 3), "b": (4, 5, 6)}
+
+    async def script(stage, _):
+        def place_of(peer_address, zone):
+            return Place(zone, zone)
+
+        for server in stage.cluster.servers:
+            server.stops_when_safe = True
+        with mock.patch.object(Place, "of", place_of):
+            async with three_zones(stage):
+                for server in stage.cluster.servers:
+                    server.node.context.options.stop_with_host = True
+                # Each host's signals arrive in another order, so that neither is first in every shard.
+                for node in (1, 6, 5, 2, 4, 3):
+                    terminate(stage, node)
+                    await asyncio.sleep(gap_s)
+                await asyncio.sleep(LONG_S)
+                stopped = tuple(sorted({*range(1, 10)} - set(serving(stage))))
+                assert stopped in hosts.values(), "a stop cost a quorum, or no host can restart"
+                await stage.start(*stopped)
+                await until_stopped(stage, *{*range(1, 7)} - set(stopped), within_s=20)
+
+    run(script, nodes=9, replicas=3, is_formed=False)
+
+
+@pytest.mark.parametrize("gap_s", [0, 0.0002, 0.6])
+def test_two_hosts_that_are_told_together_take_turns_as_wholes(gap_s):
+    stop_two_hosts(gap_s)
+
+
 GATE, RULE = "paxoskv.server.lifecycle.stop_gate:StopGate.", "a stop costs no quorum"
 MUTANTS = {
     Mutant("tickets are ignored", RULE, GATE + "_goes_first", "peer.stop_ticket != 0", "False"): stop_together,
@@ -385,6 +419,9 @@ MUTANTS = {
     ),
     Mutant("a shutdown needs no wait", RULE, GATE + "_find_reason_to_stop", " + SHUTDOWN_S:", ":"): (
         tell_all_running_nodes
+    ),
+    Mutant("a host's nodes decide alone", RULE, GATE + "_find_companions", "own is None", "True"): (
+        lambda: stop_two_hosts(0.6)
     ),
     Mutant("one told node counts as all", RULE, GATE + "_is_everyone_stopping", "all(", "any("): tell_one_node,
 }

@@ -1,0 +1,66 @@
+"""`paxoskv host`: run all nodes that cluster.toml lists for this host."""
+
+import asyncio
+import os
+import signal
+import socket
+from pathlib import Path
+
+import click
+
+from paxoskv.cli import json_option
+from paxoskv.cli.cluster.service import ServiceCommand, exit_now
+from paxoskv.cli.params import config_option
+from paxoskv.server.lifecycle.signals import shutdown_signals
+
+
+@click.command(cls=ServiceCommand, short_help="Run all nodes of this host, one for each core to use.")
+@config_option
+@click.option(
+    "--name",
+    metavar="HOST",
+    envvar="PAXOSKV_NODE",
+    help="This host's name or address in cluster.toml, or the id of one of its nodes.  [default: the host name]",
+)
+@click.option(
+    "--stop-when-safe",
+    is_flag=True,
+    envvar="PAXOSKV_STOP_WHEN_SAFE",
+    help="After SIGTERM, keep serving until the stop of all these nodes costs no quorum, as for `paxoskv serve`.",
+)
+@json_option("Report an error as one JSON object.")
+@click.argument("options", metavar="[-- SERVE_OPTION...]", nargs=-1, type=click.UNPROCESSED)
+def host(config_path: Path, name: str | None, stop_when_safe: bool, as_json: bool, options: tuple[str, ...]) -> None:
+    """Run every node that cluster.toml lists for this host, in the foreground until SIGTERM or Ctrl-C.
+
+    A node uses one core. `paxoskv config set-nodes-per-host` changes how many nodes each host has. This command starts
+    the nodes that such an edit adds as soon as the file changes, and restarts a node that fails.
+
+    The nodes get the options after --, and all variables of `paxoskv serve`. A variable for an address or for the data
+    directory describes the first node. The other nodes use the next ports, and directories named by their client ports.
+
+    \b
+    Examples:
+        paxoskv host --config cluster.toml
+        paxoskv host --config cluster.toml --name host-a -- --cache-bytes auto
+
+    Exits with 0 after a clean stop or once the cluster has removed all nodes, with 2 if the settings let no node start,
+    and with 3 if no node has a usable data directory.
+    """
+    for each in shutdown_signals():
+        signal.signal(each, exit_now)
+    # These imports are slow, so they follow the signal handlers.
+    from paxoskv.host.supervisor import Supervisor
+    from paxoskv.server.monitoring.logs import NodeLog
+    from paxoskv.tools.local.launcher import own_python
+
+    command = [*own_python(), "-m", "paxoskv", "serve", "--stop-with-stdin", "--stop-with-host", *options]
+    command += ["--stop-when-safe"] if stop_when_safe else []
+    log = NodeLog("host", "info")
+    try:
+        code = asyncio.run(
+            Supervisor(config_path, (name or socket.gethostname()).strip(), command, os.environ, log).run()
+        )
+    finally:
+        log.flush()
+    raise SystemExit(code)

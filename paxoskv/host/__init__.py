@@ -1,0 +1,1 @@
+"""`paxoskv host`: runs all nodes of one host, so that the cluster can use several of its cores."""
