@@ -78,11 +78,11 @@ def test_a_new_node_prefers_the_variable_to_a_directory_beside_the_file(tmp_path
     assert directories(plan_nodes(file, "a", {"PAXOSKV_DATA": "/volume/data"})) == {7401: "data", 7402: "7402"}
 
 
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_node_keeps_its_directory_and_ports_when_the_first_node_has_left(tmp_path, is_deleted):
+@pytest.mark.parametrize("departed", [None, (), (1,)], ids=["deleted", "removed while down", "removed"])
+def test_a_node_keeps_its_directory_and_ports_when_the_first_node_has_left(tmp_path, departed):
     before = file_with(tmp_path, 2, has_data=False)
-    if not is_deleted:
-        store_node(tmp_path / "data", before, 1, departed=(1,))
+    if departed is not None:
+        store_node(tmp_path / "data", before, 1, departed)
     store_node(tmp_path / "7402", before, 4)
     file = config.from_document(before.document | {"nodes": before.document["nodes"][1:]}, before.path)
     given = {"PAXOSKV_DATA": str(tmp_path / "data"), "PAXOSKV_LISTEN_CLIENT": "[::]:7401"}
@@ -93,6 +93,16 @@ def test_a_node_keeps_its_directory_and_ports_when_the_first_node_has_left(tmp_p
 def test_only_the_node_that_is_replaced_gets_the_variables_for_joining(tmp_path):
     plans = plan_nodes(file_with(tmp_path, 2), "a", {"PAXOSKV_JOIN": "b:7401", "PAXOSKV_REPLACE": "4"})
     assert [port for port, plan in plans.items() if "PAXOSKV_JOIN" in plan.variables] == [7402]
+
+
+def test_a_directory_that_is_named_by_a_number_gets_one_process(tmp_path):
+    store_node(tmp_path / "1", file := file_with(tmp_path, 1), 1)
+    assert directories(plan_nodes(file, "a", {"PAXOSKV_DATA": str(tmp_path / "1")})) == {7401: "1"}
+
+
+def test_a_single_node_does_not_fall_back_on_an_old_copy_in_its_entrys_directory(tmp_path):
+    store_node(tmp_path / "data", file := file_with(tmp_path, 1), 1)
+    assert directories(plan_nodes(file, "a", {"PAXOSKV_DATA": str(tmp_path / "unmounted")})) == {7401: "unmounted"}
 
 
 def test_a_name_that_fits_two_hosts_is_refused(tmp_path):

@@ -124,6 +124,7 @@ def test_nodes_per_host_are_raised_lowered_and_raised_again_under_load(tmp_path,
     with Site(tmp_path, *options) as site:
         site.start_all("--", "--cache-bytes", "auto")
         site.wait_for_members(1, 2, 3)
+        assert 'event="cache sized"' in site.log(HOSTS[0])
         with site.counting():
             edit = site.resize(2)
             assert site.resize(2) == edit, "a repeat changes nothing"
@@ -195,6 +196,8 @@ def test_the_nodes_end_with_a_supervisor_that_is_killed(tmp_path):
 def test_an_invalid_option_fails_the_command_and_an_invalid_edit_stops_nothing(tmp_path):
     with Site(tmp_path, hosts=HOSTS[:1]) as site:
         assert site.start(HOSTS[0], "--", "--cache-bytes", "plenty").wait(60) == 2
+        assert site.start(HOSTS[0], "--name", "elsewhere").wait(60) == 2
+        assert f"name=elsewhere listed={HOSTS[0]}" in site.log(HOSTS[0])
         site.start(HOSTS[0])
         (tmp_path / HOSTS[0] / "cluster.toml").write_text("[[")
         eventually(lambda: "cluster.toml not read" in site.log(HOSTS[0]))

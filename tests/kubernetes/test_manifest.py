@@ -331,7 +331,7 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
     cluster.deploy()  # Applying the manifest again keeps TLS and the login.
 
     [first] = expiry_dates()
-    cluster.run(example(PAGE, "kubectl replace"))
+    cluster.run(example(PAGE, "--peer paxoskv-3"))
     cluster.until(lambda: min(expiry_dates()) > first)
     cluster.run(REPLACE)
     cluster.wait_for_members(1, 2, 4)
