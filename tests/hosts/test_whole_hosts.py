@@ -214,6 +214,7 @@ def test_hosts_go_back_to_one_node(network):
         edit = json.loads(site.check("paxoskv config set-nodes-per-host 1 --config cluster.toml --json"))
         copy_file(site)
         remove, apply = edit["next"][1].split(" && ")
+        site.has_one_node = True
         assert site.change(remove) == [1, 2, 3]
         site.check(apply)
         for name in NAMES:
