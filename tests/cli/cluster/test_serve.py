@@ -289,6 +289,13 @@ paxoskv.cli.main()
 """
 
 
+def _assert_closed_cleanly(data: Path) -> None:
+    """A clean shutdown leaves an empty WAL and no WAL index."""
+    wal = f"{datafile.FILE}-wal"
+    assert set(os.listdir(data)) - {datafile.LOCK, "node.json", "spare-space"} == {datafile.FILE, wal, datafile.JOURNAL}
+    assert (data / wal).stat().st_size == 0
+
+
 @pytest.mark.parametrize("when", ["loading", "recovering"])
 @pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_a_starting_node_shuts_down_cleanly(
@@ -309,11 +316,7 @@ def test_a_starting_node_shuts_down_cleanly(
     assert "event=ready" not in log
     if when == "recovering":
         assert log.splitlines()[-1].endswith("event=stopped operations_unfinished=0")
-    # A clean shutdown leaves no WAL files.
-    assert sorted(set(os.listdir(data)) - {datafile.LOCK, "node.json", "spare-space"}) == [
-        datafile.FILE,
-        datafile.JOURNAL,
-    ]
+    _assert_closed_cleanly(data)
 
 
 @pytest.mark.parametrize(
@@ -373,13 +376,7 @@ def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path
             done = program("serve", "--config", str(file), "--node", "1", "--listen-http", f"127.0.0.1:{base + 201}")
             assert done.returncode == 2
             assert b"Address already in use" in done.stderr
-    assert sorted(os.listdir(tmp_path / "node-1")) == [
-        datafile.LOCK,
-        "node.json",
-        datafile.FILE,
-        datafile.JOURNAL,
-        "spare-space",
-    ]
+    _assert_closed_cleanly(tmp_path / "node-1")
 
 
 def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> None:

@@ -295,11 +295,14 @@ def as_earlier_release(*nodes):
         hello = hello_for(self, node)
         return structs.replace(hello, earlier_starts=(), sighting=None) if hello.node in nodes else hello
 
+    def old_goodbye(error, witness, with_kind):
+        return pack_goodbye(error) if witness and witness.node in nodes else pack_goodbye(error, witness, with_kind)
+
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Peers, "hello_for", old_hello)
         patch.setattr(Peers, "_examine_own_disk", lambda self, *a: self._context.id in nodes or examine(self, *a))
         patch.setattr(Peers, "on_refused", lambda self, *a: self._context.id in nodes or on_refused(self, *a))
-        patch.setattr(peer, "pack_goodbye", lambda e, w: pack_goodbye(e, None if w and w.node in nodes else w))
+        patch.setattr(peer, "pack_goodbye", old_goodbye)
         yield
 
 
