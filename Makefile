@@ -307,11 +307,11 @@ COMPILED_PYTEST = PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pyth
 # tests/compiled compares the simulators' traces and injects faults into live clusters. The rest covers the server.
 test-compiled-short: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
-	$(COMPILED_PYTEST) tests/server/test_cluster.py tests/server/test_raft.py tests/server/redis/test_cluster.py \
-		tests/server/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted"
+	$(COMPILED_PYTEST) tests/server/test_cluster.py tests/server/test_raft.py tests/frontends/redis/test_cluster.py \
+		tests/frontends/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted"
 
 test-compiled: test-compiled-short
-	$(COMPILED_PYTEST) tests/server tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \
+	$(COMPILED_PYTEST) tests/server tests/frontends tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \
 		tests/cli/data/test_ttl_and_scan.py -m "not interpreted"
 
 clean:

@@ -24,11 +24,12 @@ _TESTED = (*_PACKAGE, "docs/", "deploy/", "bench/", "comparison/")
 _TOP_LEVEL = "tests/test_"
 # Each of these is a stage. The first match applies, and the last has the rest.
 _FOLDERS = ("tests/sim/system/", "tests/sim/", "tests/check/", "tests/server/", "tests/client/", "tests/cli/")
+_FOLDERS += ("tests/frontends/",)
 _FOLDERS += ("tests/compat/", "tests/tools/", "tests/docs/", "tests/comparison/", "tests/deploy/", _TOP_LEVEL, "tests/")
 # No stage runs these.
 _NEED_ROOT = ("tests/hosts/", "tests/kubernetes/", "tests/machine/")
 _COMPILED_TESTS = ("tests/compiled/", "tests/server/", "tests/storage/", "tests/wire/", "tests/core/cluster/")
-_COMPILED_TESTS += ("tests/tools/local/", "tests/cli/data/")
+_COMPILED_TESTS += ("tests/frontends/", "tests/tools/local/", "tests/cli/data/")
 # Prose and figures, as opposed to code and test data.
 _DOCUMENT = re.compile(r".*\.md|docs/.*\.(svg|png|gif)|comparison/results/.*|tests/long_cases\.json")
 # These tests check the whole tree, such as its links and published figures.

@@ -1,6 +1,7 @@
 """The import rules of docs/internals/architecture.md: engines use no clock, socket, file or thread."""
 
 import ast
+import re
 import runpy
 import sys
 from functools import cache
@@ -19,7 +20,7 @@ ENGINES = {*CORE, "paxos", "raft", "transactions"}
 # The messages between nodes. The rest of `wire` is shared with the client, and knows no engine.
 PEER_WIRE = {"wire.peer", "wire.tagged", "wire.paxos", "wire.raft"}
 WIRE = {*PEER_WIRE, "wire", "wire.net", "wire.security", "wire.trace"}
-SERVER = {"server", "server.auth.login", "server.auth.session", "server.redis"}
+SERVER = {"server", "server.auth.login", "frontends", "frontends.access"}
 ALLOWED = {
     "core": set(),
     "core.cluster": {"core"},
@@ -39,13 +40,13 @@ ALLOWED = {
     "wire.trace": {"core"},
     "storage": {"core", "core.cluster"},
     "server": {*ENGINES, *WIRE, *SERVER, "core.watch", "storage"},
-    "server.auth.login": {"core", "wire.net", "wire.security", "server.auth.session"},
-    "server.auth.session": {"core", "wire.net", "wire.security"},
-    "server.redis": {
-        *("core", "core.cluster", "transactions", "wire.net", "wire.security"),
-        *("server.auth.login", "server.auth.session", "server.redis.scripting"),
+    "server.auth.login": {"core", "wire.net", "wire.security", "frontends.access"},
+    "frontends.access": {"core", "wire.net", "wire.security"},
+    "frontends": {
+        *("core", "core.cluster", "transactions", "wire", "wire.net"),
+        *("frontends.access", "frontends.redis.scripting"),
     },
-    "server.redis.scripting": {"core"},
+    "frontends.redis.scripting": {"core"},
     "client": {"core", "core.cluster", "core.watch", "wire", "wire.net", "wire.security"},
     "sync": {"client"},
     "host": {"core", "server", "tools.local", "wire.net"},
@@ -171,6 +172,18 @@ def test_a_layer_imports_only_the_layers_below_it(layer: str) -> None:
         for name in imports(path):
             if name.split(".")[0] == "paxoskv":
                 assert layer_of(name) in {layer, *ALLOWED[layer]}, f"{path} imports {name}"
+
+
+def test_the_gateway_uses_no_private_member_of_the_client() -> None:
+    """A gateway's class may use the private members that it has defined itself, but not inherited ones."""
+    for path in files_by_layer()["gateway"]:
+        nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+        used = [node for node in nodes if isinstance(node, ast.Attribute) and re.fullmatch(r"_[a-z]\w*", node.attr)]
+        own = {node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+        own |= {node.attr for node in used if isinstance(node.ctx, ast.Store)}
+        foreign = {ast.unparse(node) for node in used if node.attr not in own or ast.unparse(node.value) != "self"}
+        # `SharedRights` extends the front ends' `AccessControl`.
+        assert foreign <= {"self._sessions", "self._access"}, path
 
 
 def test_the_client_reaches_no_engine_through_any_layer() -> None:

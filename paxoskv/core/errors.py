@@ -127,6 +127,11 @@ class Unavailable(PaxosKVError):
     """No quorum answered in time, transactions kept the key busy, or they are not enabled yet. Nothing changed."""
 
     code, status, retryable = "unavailable", 18, True
+    is_key_busy = False  # Internal: the node has answered with `KEY_BUSY_REASON`.
+
+
+KEY_BUSY_REASON: Final = b"timed out waiting for another transaction; nothing was changed, try again"
+"""Part of the client protocol, which has no status for a busy key: nodes of every release send exactly these bytes."""
 
 
 class ShuttingDown(PaxosKVError):

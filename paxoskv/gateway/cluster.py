@@ -10,13 +10,14 @@ import math
 from collections import deque
 from typing import Final
 
+from paxoskv.client import internals
 from paxoskv.client.client import Client
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.requests import rpc
 from paxoskv.core import errors, features
 from paxoskv.core.limits import KEY_BYTES_CEILING, VALUE_BYTES_CEILING
-from paxoskv.server.auth.session import AccessControl, Session
+from paxoskv.frontends.access import AccessControl, Session
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.users import OWN_RIGHTS, ListedRights
@@ -42,9 +43,15 @@ _PROBE_KEYS: Final = 32
 class SharedRights(AccessControl):
     """Gives every session the rights of the gateway's own login."""
 
-    def __init__(self, rights: ListedRights) -> None:
+    def __init__(self, rights: ListedRights, needs_login: bool) -> None:
         super().__init__()
         self.rights = rights
+        self.needs_login = needs_login
+        """Whether the gateway has a login, or was refused for lack of one."""
+
+    @property
+    def has_users(self) -> bool:
+        return self.needs_login
 
     def open_session(self, address: str) -> Session:
         session = _SharedSession(self, address)
@@ -67,22 +74,24 @@ class _SharedSession(Session):
 
 
 class ClusterView:
-    """Follows the cluster through the gateway's client, while its two `follow_` methods run."""
+    """Follows the cluster through the gateway's client, while its two `follow_` methods run.
+
+    It implements `frontends.host.Clock`. Its error cannot shorten a TTL, because each is sent as a lifetime (G3).
+    """
 
     def __init__(self, client: Client, has_login: bool, log: Log) -> None:
         self.name = ""
         # Before the first handshake, nothing may be refused that some cluster would take.
         self.key_bytes_max = KEY_BYTES_CEILING
         self.value_bytes_max = VALUE_BYTES_CEILING
-        self.access = SharedRights(ListedRights(not has_login, (b"",), (b"",)))
+        self.access = SharedRights(ListedRights(not has_login, (b"",), (b"",)), has_login)
         """Until a node has reported the rights, the nodes alone restrict keys. A login is not assumed to be admin."""
-        self.needs_login = has_login
-        """Whether the gateway has a login, or was refused for lack of one."""
         self.has_answered = asyncio.Event()
         """Set once a node has answered the request for the rights, or refused the login."""
-        self._client, self._router, self._log = client, client._router, log
+        self._loop, self._router, _ = internals.start(client)
+        self._client, self._log = client, log
         self._has_login = has_login
-        self._loop, self._machine = client._start(), current_machine()
+        self._machine = current_machine()
         self._offsets_ms: deque[float] = deque(maxlen=_CLOCK_SAMPLES)
         self._offset_ms = self._machine.wall_ms() - 1000 * self._loop.time()
         """The cluster's time minus the event loop's. Before the first handshake, that of this machine."""
@@ -113,22 +122,37 @@ class ClusterView:
         """Whether transactions are disabled, but may be enabled in a moment."""
         return not self._has_transactions and self._loop.time() < self._connected_at + _FOUNDING_S
 
-    def earliest_ms(self) -> int:
+    def estimate_ms(self) -> int:
         """Estimate the cluster's Unix time in milliseconds, rather too early than too late."""
         return int(1000 * self._loop.time() + self._offset_ms)
 
-    def latest_ms(self) -> int:
+    def time_ms(self) -> int:
         """Estimate it rather too late, so that the TTL which a key reports is not more than it was given."""
         return int(1000 * self._loop.time() + self._offset_ms + self._delay_ms)
 
-    def passed_ms(self) -> int:
+    def expiry_ms(self) -> int:
         """Return a time that has passed, unless two nodes are wrong. A script deletes a key that expires before it.
 
-        Without enough nodes, that is the earliest time that an expiry can be. It is never after `latest_ms`, or a key
+        Without enough nodes, that is the earliest time that an expiry can be. It is never after `time_ms`, or a key
         with a new TTL would seem to have expired.
         """
         times = [each.time_ms(self._loop.time()) for each in self._connections()]
-        return min(*times, self.earliest_ms()) if len(times) >= min(len(self._router.links), 2) else 1
+        return min(*times, self.estimate_ms()) if len(times) >= min(len(self._router.links), 2) else 1
+
+    def knows_time(self) -> bool:
+        return True
+
+    def awaits_time(self) -> bool:
+        return False
+
+    def replicas_of(self, key: bytes) -> tuple[int, ...]:
+        """Return the nodes that store a key, or none before the first map."""
+        replicas = self._router.replicas(key)
+        return () if replicas is None else replicas.old
+
+    def reachable_nodes(self) -> set[int]:
+        """Return the nodes that respond."""
+        return {each.hello.node for each in self._connections() if each.hello is not None}
 
     def _connections(self) -> list[Connection]:
         return [link.connection for link in self._router.links if self.responds(link) and link.connection is not None]
@@ -170,7 +194,7 @@ class ClusterView:
             self._report(error)
             is_refused = isinstance(error, errors.AuthenticationFailed)
             if error is None or is_refused:
-                self.needs_login = self._has_login or is_refused
+                self.access.needs_login = self._has_login or is_refused
                 self.has_answered.set()
             await asyncio.sleep(_REFRESH_S if self.has_answered.is_set() else _RETRY_S)
 
@@ -198,8 +222,8 @@ class ClusterView:
         try:
             self.access.adopt(await rpc.call(self._client, OWN_RIGHTS, None, ListedRights, timeout=_READ_S))
         except errors.PaxosKVError as error:
-            # A node of an earlier release does not know the call.
-            is_old_node = isinstance(error, errors.BadRequest) and OWN_RIGHTS in str(error)
+            # The call has no argument, so a connected node finds it bad only if its release does not know the call.
+            is_old_node = isinstance(error, errors.BadRequest) and self.is_connected
             return None if is_old_node else error.with_traceback(None)
         return None
 

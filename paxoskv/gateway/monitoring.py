@@ -7,12 +7,12 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from paxoskv.client.nodes.routing import Router
+from paxoskv.frontends.connections import Connections
+from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.gateway.cluster import ClusterView
 from paxoskv.gateway.host import GatewayHost
-from paxoskv.server.connections import Connections
 from paxoskv.server.monitoring.families import CONTENT_TYPE, labelled, render, request_metrics, scalar
 from paxoskv.server.monitoring.port import MonitoringServer, serve_body, serve_constant, serve_probe
-from paxoskv.server.monitoring.requests import RequestStats
 
 
 class GatewayMonitor(Collector):
@@ -21,7 +21,7 @@ class GatewayMonitor(Collector):
     def __init__(self, host: GatewayHost, cluster: ClusterView, connections: Connections, router: Router) -> None:
         self.is_stopping = False
         self._host, self._cluster, self._connections, self._router = host, cluster, connections, router
-        self._requests = host.stats = RequestStats()
+        self._requests = host.resources.stats = RequestStats()
         self._release = version("paxoskv")
         self.server = MonitoringServer(
             {
@@ -44,6 +44,8 @@ class GatewayMonitor(Collector):
         yield scalar("gateway_clients", "Open connections of applications.", self._connections.count)
         yield scalar("gateway_clients_max", "Limit on those connections.", self._connections.limit)
         yield scalar("gateway_requests_in_flight", "Operations that have no result yet.", self._host.in_flight)
+        text = "Size of the Redis commands that were received and have not started."
+        yield scalar("gateway_redis_queued_bytes", text, self._connections.redis.queued_bytes())
         text = "Single-key operations and HTTP transactions that were hedged or sent again."
         yield scalar("gateway_resent_total", text, self._host.relay.resent)
         up = {(link.address,): self._cluster.responds(link) for link in self._router.links}

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from paxoskv.client import internals
 from paxoskv.client.client import Client
 from paxoskv.client.policy import READ, WRITE
 from paxoskv.client.requests.first_attempt import Operands
@@ -17,8 +18,8 @@ from paxoskv.core import errors, retry, transaction
 from paxoskv.core.operations import GET, OK, Expiry, Operation, TimedOperation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, after
+from paxoskv.frontends.refusals import refusal
 from paxoskv.server.monitoring.logs import Log
-from paxoskv.server.refusals import refusal
 from paxoskv.transactions.results import KEY_BUSY
 from paxoskv.wire import client as wire
 from paxoskv.wire.net.machine import current_machine
@@ -38,7 +39,7 @@ def result_of(error: errors.PaxosKVError) -> Result:
     """Return the result for an error of the client."""
     if isinstance(error, errors.ValueUnavailable):
         return retry.without_value(Result(OK, None, 0))
-    if isinstance(error, errors.Contended) or (error.definite and str(error).encode().endswith(_reason(KEY_BUSY))):
+    if isinstance(error, errors.Contended) or (isinstance(error, errors.Unavailable) and error.is_key_busy):
         return KEY_BUSY
     if isinstance(error, errors.AuthenticationFailed):
         # Not an error of the caller, who has no login to correct.
@@ -49,11 +50,6 @@ def result_of(error: errors.PaxosKVError) -> Result:
         return refusal(errors.OutcomeUnknown, str(error))
     is_passed_on = isinstance(error, errors.PermissionDenied | errors.Overloaded)
     return refusal(type(error) if is_passed_on else errors.Unavailable, str(error))
-
-
-def _reason(result: Result) -> bytes:
-    assert isinstance(result.value, bytes)
-    return result.value
 
 
 def expiry_fields(expiry: Expiry, lifetime_ms: int | None) -> tuple[Expiry, int | None]:
@@ -93,8 +89,8 @@ class Relay:
     def __init__(self, client: Client, log: Log) -> None:
         self.resent = 0
         """The number of operations for which the client has sent more than one copy."""
-        self._loop, self._router, self._log = client._start(), client._router, log
-        self._first_attempts = client._first_attempts
+        self._loop, self._router, self._first_attempts = internals.start(client)
+        self._log = log
         self.now = current_machine().monotonic
         self._tasks: dict[asyncio.Task[None], None] = {}
 

@@ -8,19 +8,20 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from paxoskv.client import internals
 from paxoskv.client.client import Client
 from paxoskv.core.address import Address
 from paxoskv.core.errors import Overloaded
+from paxoskv.frontends.connections import Connections
+from paxoskv.frontends.redis.atomic.process import Worker
+from paxoskv.frontends.redis.connection import RedisConnection
+from paxoskv.frontends.redis.session import Sessions
 from paxoskv.gateway.cluster import ClusterView
 from paxoskv.gateway.host import GatewayHost
 from paxoskv.gateway.listeners import OWNER_ONLY, Place, UnixListener, is_loopback
 from paxoskv.gateway.waits import GatewayServices
-from paxoskv.server.connections import Connections
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
 from paxoskv.server.monitoring.logs import Log
-from paxoskv.server.redis.atomic.process import Worker
-from paxoskv.server.redis.connection import RedisConnection
-from paxoskv.server.redis.session import Sessions
 from paxoskv.wire.client import TOO_MANY
 from paxoskv.wire.net.sockets import keep_alive
 
@@ -92,7 +93,7 @@ class Gateway:
 
     async def _start(self) -> None:
         settings = self._settings
-        self.host.pauses.start()
+        self.host.resources.pauses.start()
         self._spawn(self._check_pauses())
         self._spawn(self.cluster.follow_nodes())
         self._spawn(self.cluster.follow_rights())
@@ -115,11 +116,11 @@ class Gateway:
     async def _check_pauses(self) -> None:
         while True:
             await asyncio.sleep(_PAUSE_CHECK_S)
-            self.host.pauses.check()
+            self.host.resources.pauses.check()
 
     def _prepare_api(self, place: Place) -> Callable[[], asyncio.Protocol]:
-        from paxoskv.server.api.connection import Connection, time_requests
-        from paxoskv.server.api.routes import Routes
+        from paxoskv.frontends.http.connection import Connection, time_requests
+        from paxoskv.frontends.http.routes import Routes
 
         names = ["localhost", *self._settings.api_hosts] + ([place.host] if isinstance(place, Address) else [])
         routes = Routes(self.host, GatewayServices(self._client, self.cluster))
@@ -129,7 +130,7 @@ class Gateway:
     async def _prepare_monitoring(self, address: Address) -> None:
         from paxoskv.gateway.monitoring import GatewayMonitor
 
-        self._monitor = GatewayMonitor(self.host, self.cluster, self.connections, self._client._router)
+        self._monitor = GatewayMonitor(self.host, self.cluster, self.connections, internals.start(self._client).router)
         await self._monitor.server.start()
         self._monitoring_port = Port(address, self._monitor.server.accept, "http", self._log, burst=SMALL_BURST)
 
@@ -206,8 +207,8 @@ class _NewRedisClient(asyncio.Protocol):
         if self._connections.count >= self._connections.limit:
             cast(asyncio.Transport, transport).write(TOO_MANY)
             transport.close()
-            host.count_request("connection", Overloaded.status)
-            host.log_refusal(f"this gateway accepts at most {host.clients_max} connections")
+            host.resources.count_request("connection", Overloaded.status)
+            host.resources.log_refusal(f"this gateway accepts at most {host.resources.clients_max} connections")
             return
         if isinstance(transport.get_extra_info("sockname"), tuple):
             keep_alive(transport)

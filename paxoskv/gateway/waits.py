@@ -3,18 +3,21 @@
 import contextlib
 from collections.abc import Iterator
 
+from paxoskv.client import internals
 from paxoskv.client.client import Client
 from paxoskv.client.locks.lock import Lock
 from paxoskv.core import errors
+from paxoskv.frontends.access import Session
+from paxoskv.frontends.http.services import Grant
+from paxoskv.frontends.refusals import error_of
 from paxoskv.gateway.cluster import ClusterView
 from paxoskv.gateway.relay import result_of
-from paxoskv.server.api.host import Grant
-from paxoskv.server.auth.session import Session
-from paxoskv.server.refusals import error_of
 
 
 class GatewayServices:
-    """Implements `server.api.host.Services`."""
+    """Implements `frontends.http.services.Services`."""
+
+    has_locks = True
 
     def __init__(self, client: Client, cluster: ClusterView) -> None:
         self._client = client
@@ -37,8 +40,7 @@ class GatewayServices:
         A gateway cannot tell a frozen application from a busy one, so its renewals would keep a lock for ever.
         """
         with _errors_of_a_node():
-            acquisition = await Lock(self._client, key, ttl_s, wait_s, label)._take_key(hands_over=True)
-        return Grant(*acquisition.hand_over())
+            return Grant(*await internals.acquire_for_caller(Lock(self._client, key, ttl_s, wait_s, label)))
 
     async def check_health(self) -> None:
         """Give the reason too. Every caller has the gateway's login, and would get it with any other request."""

@@ -15,7 +15,7 @@ from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
 from paxoskv.wire.members import ApplyFile
 
 if TYPE_CHECKING:
-    from paxoskv.server.redis.atomic.process import Worker
+    from paxoskv.frontends.redis.atomic.process import Worker
 
 CACHE_BYTES_DEFAULT = 256 * 1024 * 1024
 _CACHE_BYTES_CEILING = 1 << 50

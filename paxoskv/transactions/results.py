@@ -23,7 +23,7 @@ def is_in_doubt(result: Result) -> bool:
     return result.status >= ERROR_STATUS_MIN and not errors.BY_STATUS[result.status].definite
 
 
-KEY_BUSY: Final = error(errors.Unavailable, "timed out waiting for another transaction; nothing was changed, try again")
+KEY_BUSY: Final = Result(errors.Unavailable.status, errors.KEY_BUSY_REASON, 0)
 OVERLOADED: Final = error(
     errors.Overloaded, "too many operations are waiting for transactions; nothing was changed, retry later"
 )

@@ -1,4 +1,4 @@
-"""The messages with which nodes share the positions of Redis SCAN cursors; see `server.redis.cursors`."""
+"""The messages with which nodes share the positions of Redis SCAN cursors; see `frontends.redis.cursors`."""
 
 from typing import Annotated, Final
 

@@ -111,7 +111,7 @@ def test_an_interrupted_restore_exposes_no_key_and_the_same_command_resumes_it()
     "users",
     "removed users return",
     "server.admin.restore_calls:RestoreCalls._add_users",
-    "self._dispatcher.has_users",
+    "self._dispatcher.access.has_users",
     "False",
 )
 def test_a_plain_restore_warns_and_the_users_can_follow_once():

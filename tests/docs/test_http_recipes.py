@@ -19,7 +19,7 @@ from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 from paxoskv.cli import main
-from paxoskv.server.api.schema import WAIT_S_DEFAULT
+from paxoskv.frontends.http.schema import WAIT_S_DEFAULT
 from paxoskv.server.auth.login import FAILURES_MAX
 from paxoskv.tools.local.launcher import api_address
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import atheris
 
 ROOT = Path(__file__).parents[2]
-PARSERS = ("paxoskv.check.formats", "paxoskv.server.redis.parser", "paxoskv.wire")
+PARSERS = ("paxoskv.check.formats", "paxoskv.frontends.redis.parser", "paxoskv.wire")
 MODULES = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in (ROOT / "paxoskv").rglob("*.py")]
 
 # `include` selects whole top-level packages, so the other modules are excluded by name.

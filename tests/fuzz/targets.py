@@ -16,7 +16,7 @@ from paxoskv.check.formats.jepsen.entries import FIELDS
 from paxoskv.core import describe, guard, guard_operations, operations
 from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.guard_operations import Acquire, Change, Commit, Evict, Receipt, Release, Reserve, Retry, Write
-from paxoskv.server.redis.parser import Parser, RespError
+from paxoskv.frontends.redis.parser import Parser, RespError
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import client, framing, paxos, peer, raft
 

@@ -1,4 +1,4 @@
-"""What the front ends do only in a gateway. tests/server/redis and tests/server/api have what they do everywhere."""
+"""What the front ends do only in a gateway. tests/frontends has what they do everywhere."""
 
 import contextlib
 

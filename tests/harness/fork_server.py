@@ -22,7 +22,7 @@ import sys
 import threading
 
 _PRELOADED = ("cli.cluster.serve", "server.lifecycle.process", "server.auth.tls")
-_PRELOADED += ("server.monitoring.http", "server.api.on_node")
+_PRELOADED += ("server.monitoring.http", "server.clients.http_api")
 _SERVE = [sys.executable, "-m", "paxoskv", "serve"]
 _LIMITS = [getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")]
 _PR_SET_CHILD_SUBREAPER = 36

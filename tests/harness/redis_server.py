@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
+from unittest.mock import Mock
 
 import redis
 
@@ -13,14 +14,14 @@ from harness.waiting import eventually
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.server.auth.session import AccessControl, Session
-from paxoskv.server.redis.atomic.worker import respond
-from paxoskv.server.redis.connection import RedisConnection
-from paxoskv.server.redis.cursors import Cursors
-from paxoskv.server.redis.session import Sessions
+from paxoskv.frontends.access import AccessControl, Session
+from paxoskv.frontends.redis.atomic.worker import respond
+from paxoskv.frontends.redis.connection import RedisConnection
+from paxoskv.frontends.redis.cursors import Cursors
+from paxoskv.frontends.redis.session import Sessions
+from paxoskv.frontends.resources import Resources
 from paxoskv.transactions.transaction import FoundKey, Transaction
 from paxoskv.wire.net.output_backlog import OutputBudget
-from paxoskv.wire.net.partial_requests import PartialRequests
 from paxoskv.wire.net.pauses import Pauses
 
 Judge = Callable[[Operation], Result | None]
@@ -40,32 +41,30 @@ class NoPeers:
 class Host:
     """A fake node. Operations on `held_keys` wait for `release`, and `judge` may replace any result."""
 
-    id = 1
-    role = "node"
-    expires_keys = True
+    remote = None
     key_bytes_max = 1024
     value_bytes_max = 1024 * 1024
-    clients_max = 1000
     stopping = False
     is_time_known = True
-    knows_users = True
-    has_current_users = True
-    runs_scripts = True
-    log = None
     has_transactions = False
 
     def __init__(self) -> None:
-        self.output_budget = OutputBudget(256 << 20)
-        self.partial_requests = PartialRequests(lambda reason: None)
-        self.open_session = AccessControl().open_session
+        self.clock, self.access = self, AccessControl()
+        self.resources = Resources(
+            name="node",
+            log=Mock(),
+            pauses=Pauses(),
+            output_budget=OutputBudget(256 << 20),
+            cursors=Cursors(1, 1, 0, NoPeers()),
+            clients_max=1000,
+            runs_scripts=True,
+        )
         self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
-        self.cursors = Cursors(self.id, 1, 0, NoPeers())
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
         self.transactions: list[Transaction] = []
         self._held_transactions: list[Transaction] = []
         self.submitted = 0
-        self.pauses = Pauses()
         self.ahead_s = 0.0
         self.limits: list[int | None] = []
         """The requested size of each scan page."""
@@ -75,11 +74,11 @@ class Host:
     def now(self) -> float:
         return time.monotonic() + self.ahead_s
 
-    def wall_ms(self) -> int:
+    def time_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
     def expiry_ms(self) -> int:
-        return self.wall_ms()
+        return self.time_ms()
 
     def knows_time(self) -> bool:
         return self.is_time_known
@@ -126,8 +125,11 @@ class Host:
         states = read()
         transaction.evaluate(states, finish)
 
-    def count_request(self, name, status, seconds=None):
-        pass
+    def replicas_of(self, key):
+        return (1,)
+
+    def reachable_nodes(self):
+        return {1}
 
     def answer(self, operations: Sequence[Operation]) -> None:
         """Deliver results in the next event-loop iteration."""

@@ -128,7 +128,7 @@ OUTSIDE_THE_BUDGET = (
     r"sim/system/test_no_stall.py::.*any_node_fails",
     r"docs/test_recipes_under_faults.*\[(raft|paxos-haproxy|paxos-nginx-lost)",
     r".*\[(raft|sharded)-gateway",
-    r"server/.*(generated_client|random_|result_is_gone|django_caches).*\[gateway",
+    r"frontends/.*(generated_client|random_|result_is_gone|django_caches).*\[gateway",
     r"deploy/test_gateway.py::test_the_(unit_serves|installed|sidecar_lives)",
 )
 # Both modes share this code, so CI runs only one Raft variant in each of these files.
@@ -137,10 +137,10 @@ FRONT_ENDS = (
     r"client/",
     r"docs/",
     r"testing/",
-    r"server/api/",
+    r"frontends/http/",
     r"server/auth/",
     r"server/monitoring/",
-    r"server/redis/",
+    r"frontends/redis/",
 )
 # Of any other test, CI runs the cases in each mode, the cheapest first, up to a total. Very cheap cases always run.
 CI_TEST_S = 1.0

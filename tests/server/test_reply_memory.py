@@ -21,7 +21,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.operations import CAS, GET, OK, PUT, SWAP, TAKE, TRANSACTION
 from paxoskv.core.transaction import Action
 from paxoskv.core.watch.messages import CONFIRM, WATCH_CALL, Poll
-from paxoskv.server.api.on_node import start_api
+from paxoskv.server.clients.http_api import start_api
 from paxoskv.tools.local.launcher import api_address, free_ports, http_address
 from paxoskv.wire import backup, framing
 from paxoskv.wire import client as wire

@@ -90,7 +90,7 @@ def test_a_failed_start_is_an_error(journal, tmp_path, arguments, expected):
 
 
 def test_a_crash_of_the_script_worker_is_an_error(journal):
-    crash = "from paxoskv.server.redis.atomic import worker; worker._serve = None; worker.main()"
+    crash = "from paxoskv.frontends.redis.atomic import worker; worker._serve = None; worker.main()"
     node, channel = socket.socketpair()
     with node, channel:
         node.sendall(b"\1" * 16)

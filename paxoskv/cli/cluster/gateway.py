@@ -143,9 +143,9 @@ def gateway(
         signal.signal(each, exit_now)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
+    from paxoskv.frontends.redis.order import OPERATION_S_MAX
     from paxoskv.gateway import process
     from paxoskv.gateway.service import Settings
-    from paxoskv.server.redis.order import OPERATION_S_MAX
 
     user = Credentials.resolve(tls=False).user
     if listen_redis is None and listen_api is None:

@@ -10,19 +10,19 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import UNBOUNDED, ScanOperation, after, size_of_items
 from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import is_system_key
+from paxoskv.frontends.access import Session
+from paxoskv.frontends.future_target import FutureTarget, raise_if_error
+from paxoskv.frontends.refusals import error_of
 from paxoskv.server.admin.index_check import IndexCheck
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
-from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import TASK_FAILED, NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
-from paxoskv.server.future_target import FutureTarget, raise_if_error
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.peers.peers import Peers
-from paxoskv.server.refusals import error_of
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import backup as wire
 
@@ -150,7 +150,7 @@ class BackupCalls:
         if not await self._index.passes_within(request.timeout_ms / 2000):
             return wire.Page([], request.start, UNBOUNDED)  # The command asks for this page again.
         _check_reads_all(caller)  # The page silently omits keys if the right was revoked meanwhile.
-        self._dispatcher.admit_reply(size_of_items(page.items))
+        self._dispatcher.resources.admit_reply(size_of_items(page.items))
         entries = [(item.key, item.value or b"", item.version, item.expires_at) for item in page.items]
         return wire.Page(entries, page.following, page.version_bound)
 
@@ -174,7 +174,7 @@ class BackupCalls:
             size += len(key) + len(result.value or b"")
             if size >= wire.READ_BYTES_MAX:
                 break
-        self._dispatcher.admit_reply(size)
+        self._dispatcher.resources.admit_reply(size)
         return found
 
     def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":

@@ -11,7 +11,7 @@ from msgspec.structs import asdict
 from paxoskv.core import features
 from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
 from paxoskv.server.clients.calls import Access, CallTable
 from paxoskv.server.config import RAFT_IS_NOT_SHARDED
 from paxoskv.server.context import NodeContext

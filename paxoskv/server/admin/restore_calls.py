@@ -16,13 +16,13 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
+from paxoskv.frontends.access import Session
+from paxoskv.frontends.future_target import raise_if_error
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.user_calls import UserCalls
-from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
-from paxoskv.server.future_target import raise_if_error
 from paxoskv.wire import backup as wire
 
 _IF_ABSENT: Final = 0
@@ -85,7 +85,7 @@ class RestoreCalls:
         progress, _ = await self._state.read()
         is_restored = progress is not None and progress.finished and progress.digest == request.digest
         # In a cluster that has users, a repeated command would bring back those that were removed since.
-        keys_already_restored = is_restored and not self._dispatcher.has_users and not await self._is_empty()
+        keys_already_restored = is_restored and not self._dispatcher.access.has_users and not await self._is_empty()
         if not keys_already_restored:
             await self._admit_file(request.digest, progress)
         table = await self._users.restore(caller, request.table)
@@ -128,7 +128,7 @@ class RestoreCalls:
     async def _write_block(self, caller: Session, request: wire.RestoreBlock) -> int:
         """Create the keys, and return how many were skipped because they have expired."""
         # The deadline precedes the check of the claim, so that no put runs for longer after an abandon.
-        now_ms, deadline = self._dispatcher.expiry_ms(), self._deadline()
+        now_ms, deadline = self._dispatcher.clock.expiry_ms(), self._deadline()
         puts = []
         for key, value, _, expires_at in request.entries:
             self._check_limits(len(key), len(value))

@@ -3,7 +3,7 @@
 import asyncio
 
 from paxoskv.core import errors
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.server.clients.calls import Access, CallTable
 from paxoskv.server.context import NodeContext

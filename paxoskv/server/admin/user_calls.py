@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from paxoskv.core.errors import BadRequest, PermissionDenied
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
 from paxoskv.server.auth.user_store import UserStore
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext

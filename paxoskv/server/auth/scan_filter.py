@@ -8,7 +8,7 @@ from typing import Final, cast
 
 from paxoskv.core.scan import ScanOperation, prefix_end
 from paxoskv.core.system_keys import SYSTEM_PREFIX, is_system_key
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
 
 AFTER_SYSTEM_KEYS: Final = cast(bytes, prefix_end(SYSTEM_PREFIX))
 

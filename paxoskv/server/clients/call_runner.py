@@ -9,11 +9,11 @@ from typing import Final
 import msgspec
 
 from paxoskv.core import errors, operations
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
+from paxoskv.frontends.refusals import error_of
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
-from paxoskv.server.refusals import error_of
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.pauses import ABANDONED, Sender
@@ -51,7 +51,7 @@ class CallRunner:
         if request.id in self._tasks:
             raise errors.ProtocolError(f"call id {request.id} is already in use")
         if len(self._tasks) >= CALLS_MAX or self._request_bytes > _REQUEST_BYTES_MAX:
-            self._dispatcher.count_request("call", errors.Overloaded.status)
+            self._dispatcher.resources.count_request("call", errors.Overloaded.status)
             self._fail(request.id, errors.Overloaded("this connection has too many calls in flight; try again"))
             return
         self._request_bytes += len(request.payload)

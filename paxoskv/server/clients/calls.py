@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
 from paxoskv.wire import framing
 
 RequestT = TypeVar("RequestT")

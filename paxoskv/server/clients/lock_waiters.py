@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.placement import Placement, home_index
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
 from paxoskv.server.clients.calls import Access, CallTable
 from paxoskv.server.clients.lock_queues import LockQueues, StandbyQueues
 from paxoskv.server.context import NodeContext

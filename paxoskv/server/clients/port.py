@@ -5,14 +5,14 @@ import contextlib
 from typing import Final, cast
 
 from paxoskv.core.errors import Overloaded, ProtocolError
-from paxoskv.server.auth.login import LOGIN_S_MAX
+from paxoskv.frontends.connections import Connections
+from paxoskv.frontends.login_gate import LOGIN_S_MAX
+from paxoskv.frontends.redis.connection import RedisConnection
+from paxoskv.frontends.redis.session import Sessions
 from paxoskv.server.clients.connection import ClientConnection
-from paxoskv.server.connections import Connections
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.lifecycle.resources import extra_peer_files
-from paxoskv.server.redis.connection import RedisConnection
-from paxoskv.server.redis.session import Sessions
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.sockets import keep_alive
@@ -37,12 +37,14 @@ class Clients(Connections):
         self._native: dict[ClientConnection, None] = {}
         self._leader_hint = 0
         self._disconnected = asyncio.Event()
-        self._files = dispatcher.clients_max
+        self._files = dispatcher.resources.clients_max
         self.update_limit()
 
     def update_limit(self) -> None:
         """Leave file descriptors for the links to all current members."""
-        self._dispatcher.clients_max = max(self._files - extra_peer_files(len(self._context.cluster_map.members)), 1)
+        self._dispatcher.resources.clients_max = max(
+            self._files - extra_peer_files(len(self._context.cluster_map.members)), 1
+        )
 
     @property
     def count(self) -> int:
@@ -149,7 +151,7 @@ class ProtocolDetector(asyncio.Protocol):
         data = self._received + data
         if data[0] == HANDSHAKE_RECORD:
             reason = "the client uses TLS, but this node has no certificate"
-            self._dispatcher.log_refusal(reason)
+            self._dispatcher.resources.log_refusal(reason)
             transport.write(framing.pack((wire.GOODBYE, reason)))
             transport.close()
             return
@@ -182,10 +184,10 @@ class ProtocolDetector(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        reason = f"this node accepts at most {self._dispatcher.clients_max} connections; {wire.FULL}"
+        reason = f"this node accepts at most {self._dispatcher.resources.clients_max} connections; {wire.FULL}"
         transport.write(wire.TOO_MANY if is_redis else framing.pack((wire.GOODBYE, reason)))
-        self._dispatcher.count_request("connection", Overloaded.status)
-        self._dispatcher.log_refusal(reason)
+        self._dispatcher.resources.count_request("connection", Overloaded.status)
+        self._dispatcher.resources.log_refusal(reason)
         transport.close()
 
     def close(self) -> None:

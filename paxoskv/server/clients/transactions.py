@@ -6,11 +6,11 @@ from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import is_well_formed
 from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Request
-from paxoskv.server.auth.session import Session
+from paxoskv.frontends.access import Session
+from paxoskv.frontends.refusals import refusal
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import RequestPolicy
 from paxoskv.server.context import NodeContext
-from paxoskv.server.refusals import refusal
 from paxoskv.transactions import program
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import framing

@@ -11,8 +11,8 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from paxoskv.core.errors import BY_STATUS
-from paxoskv.server.monitoring.histogram import BOUNDS_S, Histogram
-from paxoskv.server.monitoring.requests import RequestStats
+from paxoskv.frontends.histogram import BOUNDS_S, Histogram
+from paxoskv.frontends.request_stats import RequestStats
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _BUCKET_LABELS: Final = (*map(floatToGoString, BOUNDS_S), "+Inf")

@@ -12,15 +12,15 @@ from msgspec.structs import asdict
 
 from paxoskv.core.address import Address
 from paxoskv.core.slots import SLOTS
+from paxoskv.frontends.histogram import Histogram
+from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.app import HttpServer
 from paxoskv.server.monitoring.health import Health, judge
-from paxoskv.server.monitoring.histogram import Histogram
 from paxoskv.server.monitoring.load import LoadWindow
 from paxoskv.server.monitoring.metrics import Scrape
 from paxoskv.server.monitoring.own_view import current_vitals, own_view
-from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire.vitals import Vitals
@@ -55,7 +55,7 @@ class NodeSource:
     def __init__(self, node: Node, storage: SqliteStorage) -> None:
         self._node = node
         self._context = node.context
-        self._requests = node.dispatcher.stats = RequestStats()
+        self._requests = node.dispatcher.resources.stats = RequestStats()
         self._commits = Histogram()
         storage.writer.observe_commit = self._commits.observe
 
@@ -69,7 +69,8 @@ class NodeSource:
 
     def scrape(self) -> Scrape:
         """Return the current metrics."""
-        return Scrape(self._node.status(), self._assess(), self._requests, self._commits)
+        queued_bytes = self._node.clients.redis.queued_bytes()
+        return Scrape(self._node.status(), self._assess(), self._requests, self._commits, queued_bytes)
 
     def overview(self) -> object:
         """Return the dashboard's data."""

@@ -8,10 +8,10 @@ from typing import Any, Final
 from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from paxoskv.frontends.histogram import Histogram
+from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.server.monitoring.families import buckets, labelled, render, request_metrics, scalar
 from paxoskv.server.monitoring.health import Health
-from paxoskv.server.monitoring.histogram import Histogram
-from paxoskv.server.monitoring.requests import RequestStats
 
 # Name, path in the status, and help. Names that end in _total are counters. Each mode has only some of the paths.
 SCALARS: Final = (
@@ -71,6 +71,7 @@ class Scrape(Collector):
     health: Health
     requests: RequestStats
     commits: Histogram
+    redis_queued_bytes: int = 0
 
     def render(self) -> bytes:
         """Return the node's and the process's metrics in the text format."""
@@ -88,6 +89,8 @@ class Scrape(Collector):
         text = "Memory blocks that Python has allocated. Unlike resident memory, this excludes freed heap."
         yield scalar("python_blocks", text, sys.getallocatedblocks())
         yield from request_metrics(self.requests)
+        text = "Size of the Redis commands that were received and have not started."
+        yield scalar("redis_queued_bytes", text, self.redis_queued_bytes)
         yield from self._collect_disk()
         yield from self._collect_cluster()
         yield from self._collect_clocks()

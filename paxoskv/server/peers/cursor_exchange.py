@@ -1,8 +1,8 @@
 """Carries the positions of Redis SCAN cursors between nodes."""
 
+from paxoskv.frontends.redis.cursors import Cursors, Position
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.links import PeerLinks
-from paxoskv.server.redis.cursors import Cursors, Position
 from paxoskv.wire import framing
 from paxoskv.wire.peer import PeerHello
 from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery

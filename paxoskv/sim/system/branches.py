@@ -53,6 +53,7 @@ GATEWAY_BRANCHES: Final = (
     *[f"fault {kind}" for kind in GATEWAY_FAULTS],
     "gateway cluster not usable",
     "gateway pipeline in order",
+    "redis pipeline on busy keys",
 )
 _BOTH_MODES: Final = (
     *GATEWAY_BRANCHES,

@@ -47,7 +47,7 @@ class RedisClient(abc.ABC):
         while not world.is_calm:
             with contextlib.suppress(OSError, EOFError):
                 async with asyncio.timeout(_CONNECT_S):
-                    address = Address.parse(rng.choice(self._cluster.gateway_addresses or self._cluster.endpoints()))
+                    address = Address.parse(rng.choice(self._addresses()))
                     self._reader, self._writer = await asyncio.open_connection(*address)
                 with contextlib.closing(self._writer):
                     while not world.is_calm and rng.random() < 0.95:
@@ -55,6 +55,9 @@ class RedisClient(abc.ABC):
                             await self._call()
                         await world.idle(rng.expovariate(1 / pause_s))
             await asyncio.sleep(0.05)
+
+    def _addresses(self) -> list[str]:
+        return self._cluster.gateway_addresses or self._cluster.endpoints()
 
     def _send(self, commands: list[Command]) -> None:
         for command in commands:

@@ -13,6 +13,7 @@ from paxoskv.core.rare_branches import branch_counts
 from paxoskv.sim.engine.run import Report
 from paxoskv.sim.system import redis_client
 from paxoskv.sim.system.branches import RARE_BRANCHES
+from paxoskv.sim.system.busy_keys import BusyKeysWorkload
 from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
@@ -166,6 +167,9 @@ class _Simulation:
             if isinstance(redis, GatewayWorkload):
                 self._expirers.append(redis.expirer)
             self._start_client(f"redis-{number}", partial(redis.run, share))
+        for number in range(1, len(self._gateways) + 1):
+            busy = BusyKeysWorkload(self._cluster, f"busy-keys-{number}")
+            self._start_client(f"busy-keys-{number}", partial(busy.run, share // 2))
         for number in range(1, scenario.lockers + 1):
             self._start_native(f"locker-{number}", partial(self._lockers.run, f"locker-{number}"))
         for number in range(1, scenario.expirers + 1):

@@ -19,11 +19,11 @@ from harness.processes import started
 import paxoskv.sync
 from paxoskv.cli.cluster.serve import serve
 from paxoskv.core.cluster.membership import Identity
+from paxoskv.frontends.redis.commands.table import WINDOW
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
 from paxoskv.server import config
-from paxoskv.server.redis.commands.table import WINDOW
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare

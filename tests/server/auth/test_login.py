@@ -9,9 +9,9 @@ from harness.native import NativeConnection, node_in_thread
 from harness.waiting import eventually_async
 
 from paxoskv.core.errors import AuthenticationFailed, Overloaded
+from paxoskv.frontends.access import AccessControl
 from paxoskv.server.auth import login
 from paxoskv.server.auth.login import FAILURES_MAX, HASHES_MAX, WAITING_MAX, Authenticator
-from paxoskv.server.auth.session import AccessControl
 from paxoskv.wire import users
 from paxoskv.wire.security import passwords
 from paxoskv.wire.security.passwords import PasswordHash

@@ -18,10 +18,11 @@ from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
 from paxoskv.core.watch.messages import Poll
+from paxoskv.frontends import login_gate
+from paxoskv.frontends.access import Session
 from paxoskv.server.admin import user_calls
-from paxoskv.server.auth import login, user_store
+from paxoskv.server.auth import user_store
 from paxoskv.server.auth.scan_filter import ScanFilter
-from paxoskv.server.auth.session import Session
 from paxoskv.server.clients import request_policy
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import RequestPolicy
@@ -260,9 +261,9 @@ def test_disabling_a_check_fails_a_test(owner, name, condition, test, request, m
 @pytest.mark.parametrize("start", [(1 << 20).to_bytes(4), b"*2\r\n$3\r\nGET\r\n$1000000\r\n"])
 def test_input_and_time_before_login_are_limited(connect, start, monkeypatch):
     large, slow = connect(), connect()
-    large.socket.sendall(start.ljust(login.INPUT_BYTES_MAX + 1))
+    large.socket.sendall(start.ljust(login_gate.INPUT_BYTES_MAX + 1))
     assert b"without a login" in large.input.read()
-    monkeypatch.setattr(login, "LOGIN_S_MAX", 0.01)
+    monkeypatch.setattr(login_gate, "LOGIN_S_MAX", 0.01)
     slow.socket.sendall(start)
     assert b"no login within" in slow.input.read()
 

@@ -11,7 +11,8 @@ from harness.waiting import eventually
 from paxoskv.core import errors, features, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.server.auth import session, user_store
+from paxoskv.frontends import access as access_module
+from paxoskv.server.auth import user_store
 from paxoskv.server.auth.user_store import UserStore
 from paxoskv.server.clients.calls import Access
 from paxoskv.wire import users
@@ -59,7 +60,7 @@ def test_the_first_user_can_log_in_at_once(served):
 
 def test_a_change_applies_before_it_is_acknowledged_even_if_polls_hang(served, monkeypatch):
     _, connection = served
-    monkeypatch.setattr(session, "_REFRESH_WAIT_S", 0)
+    monkeypatch.setattr(access_module, "_REFRESH_WAIT_S", 0)
     monkeypatch.setattr(UserStore, "_poll", hang)
     connection.call(users.ADD, ROOT)
     assert connection.run(operations.GET, b"k").status == NO_LOGIN
@@ -88,7 +89,7 @@ def test_a_slow_poll_does_not_undo_a_change(served, monkeypatch, is_mutant):
 
     if is_mutant:
         monkeypatch.setattr(UserStore, "_is_outdated", lambda store, version: False)
-    monkeypatch.setattr(session, "_REFRESH_WAIT_S", 0)
+    monkeypatch.setattr(access_module, "_REFRESH_WAIT_S", 0)
     monkeypatch.setattr(UserStore, "_read", read_slowly_once)
     monkeypatch.setattr(UserStore, "_poll", poll_once)
     enable_login(node)
@@ -102,7 +103,7 @@ def test_a_slow_poll_does_not_undo_a_change(served, monkeypatch, is_mutant):
 
 def test_a_login_sees_the_first_user_that_another_node_added(served, monkeypatch):
     node, connection = served
-    monkeypatch.setattr(session, "_REFRESH_WAIT_S", 60)
+    monkeypatch.setattr(access_module, "_REFRESH_WAIT_S", 60)
     add_root_elsewhere(node)
     assert connection.try_call(users.LOGIN, ("root", "pw")).status == operations.OK
 
@@ -117,7 +118,7 @@ def test_a_node_that_cannot_read_the_users_does_not_claim_that_there_are_none(se
         raise errors.Unavailable("no quorum")
 
     node, connection = served
-    monkeypatch.setattr(session, "_REFRESH_WAIT_S", 0.01 if fault == "hangs" else 60)
+    monkeypatch.setattr(access_module, "_REFRESH_WAIT_S", 0.01 if fault == "hangs" else 60)
     monkeypatch.setattr(UserStore, "_read", hang if fault == "hangs" else fail)
     add_root_elsewhere(node)
     assert connection.try_call(users.LOGIN, ("root", "pw")).status == errors.Unavailable.status

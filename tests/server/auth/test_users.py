@@ -10,8 +10,8 @@ from paxoskv.core.errors import BadRequest
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
+from paxoskv.frontends.access import AccessControl
 from paxoskv.server.auth.scan_filter import ScanFilter
-from paxoskv.server.auth.session import AccessControl
 from paxoskv.server.auth.user_store import may_serve_unconfirmed
 from paxoskv.wire.security.passwords import NO_PASSWORD
 from paxoskv.wire.security.users import Rights, UserTable

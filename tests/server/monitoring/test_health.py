@@ -11,12 +11,12 @@ from click.testing import CliRunner
 
 from paxoskv.cli import main
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, Unavailable
+from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.server.monitoring import health
 from paxoskv.server.monitoring.domains import Place
 from paxoskv.server.monitoring.findings import DAY_S, KINDS
 from paxoskv.server.monitoring.health import check_stop, spare_connected_nodes, spare_nodes
 from paxoskv.server.monitoring.load import LoadWindow
-from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.monitoring.survey import ask_other_members, assess, view_of
 from paxoskv.wire.vitals import Vitals
 

@@ -8,7 +8,9 @@ import pytest
 from harness.rules import Rules
 
 from paxoskv.core.address import Address
+from paxoskv.core.errors import OutcomeUnknown
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
+from paxoskv.core.results import Result
 from sim.system.gateways import (
     INCR,
     Redis,
@@ -26,8 +28,10 @@ from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 NODES = (1, 2, 3)
-ORDER = "gateway.write_order:"
-LINE = ORDER + "_Line."
+RUNS = "gateway.runs:"
+ORDER = "frontends.redis.order:Order."
+PIPELINE = "frontends.redis.pipeline:Pipeline."
+STALLS = "frontends.stalls:Stalls."
 rules = Rules()
 
 
@@ -39,14 +43,7 @@ async def connect(stage):
 # Order.
 
 
-@rules.catches(
-    "G1",
-    "no line",
-    ORDER + "WriteOrder.submit",
-    "name = session, write.key",
-    "name = session, id(write)",
-    "paxos",
-)
+@rules.catches("G1", "no line", ORDER + "_try_acquire", " and not self._is_remote", "", "paxos")
 @MODES
 def test_a_small_write_does_not_overtake_a_large_one_that_waits_at_a_frozen_node(mode):
     """The client hedges a small write sooner than a large one."""
@@ -62,9 +59,6 @@ def test_a_small_write_does_not_overtake_a_large_one_that_waits_at_a_frozen_node
     run(script, mode)
 
 
-@rules.catches(
-    "G1", "sent after a doubt", LINE + "_continue", "result.status == errors.OutcomeUnknown.status", "False", "paxos"
-)
 @MODES
 def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode):
     async def script(stage, kv):
@@ -81,13 +75,6 @@ def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode):
     run(script, mode)
 
 
-@rules.catches(
-    "G1",
-    "started after a doubt",
-    "server.redis.pipeline:Pipeline.record_result",
-    "result.status == _UNKNOWN",
-    "False",
-)
 def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
     async def script(stage, kv):
         gateway, redis = await connect(stage)
@@ -102,13 +89,6 @@ def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
     run(script)
 
 
-@rules.catches(
-    "G1",
-    "started after a doubt on several keys",
-    "server.redis.pipeline:Pipeline._finish_step",
-    "is_in_doubt = self._is_relayed and",
-    "is_in_doubt = False and",
-)
 def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
     async def script(stage, kv):
         gateway, redis = await connect(stage)
@@ -122,11 +102,13 @@ def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
     run(script)
 
 
+@rules.catches("G1", "only calls in a line", PIPELINE + "_start_single", "self.stalls.has_records and", "False and")
 @rules.catches(
-    "G1", "only started commands", "server.redis.pipeline:Pipeline._admit", "if self._keys_in_doubt and", "if False and"
-)
-@rules.catches(
-    "G1", "only parsed commands", "server.redis.pipeline:Pipeline.record_input", "_bytes <= 0", "_bytes >= 0"
+    "G1",
+    "only parsed commands",
+    "frontends.redis.connection:RedisConnection._resume",
+    "= arrival",
+    "= Arrival(0, 0, self._pipeline.stalls.epoch)",
 )
 def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run():
     async def script(stage, kv):
@@ -140,24 +122,12 @@ def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run():
         *_, single, several, _, _, executed = await redis.read_many(len(fillers) + 5)
         assert "not sent" in single
         assert "not sent" in several
-        assert executed.startswith("-EXECABORT")
+        assert "not sent" in executed
         assert await redis.call("SET k later") == "OK"
 
     run(script)
 
 
-@rules.catches(
-    "G1", "all keys", "server.redis.pipeline:Pipeline._finish_step", "self._refuse_blocked(_ALL_KEYS)", "pass", 0
-)
-@rules.catches("G1", "a flush runs", "server.redis.pipeline:Pipeline._follows_doubt", "spec.covers_all", "False", 1)
-@rules.catches(
-    "G1",
-    "a long command runs",
-    "server.redis.pipeline:Pipeline._try_long_command",
-    "self._keys_in_doubt and",
-    "0 and",
-    2,
-)
 @pytest.mark.parametrize("case", [0, 1, 2])
 def test_a_write_to_all_or_very_many_keys_counts_as_one_to_each_key(case):
     many = " z" * 9000
@@ -177,18 +147,54 @@ def test_a_write_that_starts_just_before_an_unknown_outcome_is_delivered_fails_t
     async def script(stage, kv):
         gateway, redis = await connect(stage)
         await redis.call("PING")
-        order, [connection] = gateway.gateway.host._writes, gateway.gateway.connections.redis.connections
-        answer = order.answer
+        host, [connection] = gateway.gateway.host, gateway.gateway.connections.redis.connections
+        answer = host._answer
 
         def answer_after_input(write, result):
-            order.answer = answer
+            host._answer = answer
             asyncio.get_running_loop().call_soon(connection.data_received, b"SET k new\r\n")
             answer(write, result)
 
-        order.answer = answer_after_input
+        host._answer = answer_after_input
         with blocked(stage, [gateway.host], NODES):
             assert (await redis.call("SET k old")).startswith("-UNKNOWN")
         assert "not sent" in await redis.read()
+
+    run(script)
+
+
+@rules.catches("G1", "no doubt", STALLS + "record", "host.remote is not None", "False", 0)
+@rules.catches("G1", "a line goes on", ORDER + "_refuse_stalled", "self._stalls.has_records", "False", 0)
+@rules.catches("G1", "one key", PIPELINE + "_finish_single", "call.keys or (call.key,)", "(call.key,)", 1)
+@rules.catches("G1", "not of a plan", PIPELINE + "_finish_step", "self._record_failures(call)", "pass", 2)
+@rules.catches(
+    "G1", "a plan runs", PIPELINE + "_try_plan", "self._order.try_refuse(", "0 and self._order.try_refuse(", 3
+)
+@rules.catches("G1", "all keys", STALLS + "record", "is_in_doubt and keys is None", "False", 4)
+@rules.catches("G1", "a flush runs", STALLS + "check", "if keys is None:", "if keys is None and (keys := ()):", 5)
+@pytest.mark.parametrize("case", range(7))
+def test_an_unknown_outcome_that_is_no_timeout_also_stops_the_commands_behind_it(case):
+    """The other tests would pass on the rule for timeouts alone. Here, a node sends an unknown outcome at once."""
+    first, behind = [
+        ("SET k old", "SET k new"),
+        ("MSET j old k old", "SET k new"),
+        ("DEL k j", "SET k new"),
+        ("SET k old", "DEL k j"),
+        ("DEL k" + " z" * 9000, "SET k new"),
+        ("SET k old", "FLUSHALL"),
+        ("MSET j old k old", "MULTI;SET j new;SET k new;EXEC"),
+    ][case]
+
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        host, answer = gateway.gateway.host, gateway.gateway.host._answer
+        doubt = Result(OutcomeUnknown.status, b"in doubt", 0)
+        host._answer = lambda operation, result: answer(operation, doubt)
+        redis.send(first, *behind.split(";"))
+        assert (await redis.read()).startswith("-UNKNOWN")
+        assert "not sent" in (await redis.read_many(behind.count(";") + 1))[-1]
+        host._answer = answer
+        assert await redis.call("SET k later") == "OK"
 
     run(script)
 
@@ -202,7 +208,7 @@ def test_a_scripts_own_error_is_not_taken_for_an_unknown_outcome():
     run(script)
 
 
-@rules.catches("G1", "a run is reversed", ORDER + "_request_of", "in run]", "in run[::-1]]", "paxos", "APPEND")
+@rules.catches("G1", "a run is reversed", RUNS + "Run._send_transaction", "in run]", "in run[::-1]]", "paxos", "APPEND")
 @MODES
 @pytest.mark.parametrize("command", ["APPEND", "INCRBY"])
 def test_a_run_or_sum_whose_reply_is_lost_takes_effect_once_and_in_order(mode, command):
@@ -250,10 +256,12 @@ FAILING_PIPELINES = [
 ]
 
 
-@rules.catches("G1", "signs are mixed", ORDER + "_summable_amounts", "amount * total < 0", "False", "paxos")
-@rules.catches("G1", "a sum overflows", LINE + "_finish_sum", "result.status == INTEGER_OVERFLOW", "False", "paxos")
-@rules.catches("G1", "the first is blamed", LINE + "_results_of", "if answer.failed:", "if False:", "paxos")
-@rules.catches("G1", "a run fails as a whole", LINE + "_results_of", "results * count", "results * len(run)", "paxos")
+@rules.catches("G1", "signs are mixed", RUNS + "_summable_amounts", "amount * total < 0", "False", "paxos")
+@rules.catches("G1", "a sum overflows", RUNS + "Run._send_sum", "result.status != INTEGER_OVERFLOW", "True", "paxos")
+@rules.catches("G1", "the first is blamed", RUNS + "Run._send_transaction", "if answer.failed:", "if False:", "paxos")
+@rules.catches(
+    "G1", "a run fails as a whole", RUNS + "Run._send_transaction", "results * count", "results * len(run)", "paxos"
+)
 @MODES
 def test_runs_and_sums_with_failing_members_get_the_replies_of_a_node(mode):
     async def script(stage, kv):
@@ -282,7 +290,7 @@ def test_a_gateway_whose_clock_is_behind_shortens_no_ttl(mode):
         gateway.host.wall_error_s = -3600
         gateway.host.set_clock_rate(0.1)
         await asyncio.sleep(5)
-        assert cluster_ms(stage) - gateway.gateway.host.wall_ms() > 4000
+        assert cluster_ms(stage) - gateway.gateway.host.clock.time_ms() > 4000
         await redis.call("SET plain v EX 60", "SET expire v", "EXPIRE expire 60", *["SET run v EX 60"] * 5)
         await redis.call("EVAL \"return redis.call('set', KEYS[1], 'v', 'EX', 60)\" 1 script")
         await redis.call("MULTI", "SET multi v EX 60", "SET moved v EX 60", "RENAME moved renamed", "EXEC")
@@ -300,9 +308,14 @@ def cluster_ms(stage):
 
 
 @rules.catches(
-    "G3", "the gateway expires keys", "gateway.host:GatewayHost.__init__", "keys = False", "keys = True", "paxos"
+    "G3",
+    "the gateway expires keys",
+    "frontends.redis.atomic.batch:JobBatch._evaluate_locked",
+    "self._host.remote is None",
+    "True",
+    "paxos",
 )
-@rules.catches("G3", "a TTL is dropped", "gateway.programs:_Steps._entry_of", "= result.expires_at", "= 0", "paxos")
+@rules.catches("G3", "a TTL is dropped", "gateway.programs:_Steps.entry_of", "= result.expires_at", "= 0", "paxos")
 @MODES
 def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_ttl(mode):
     async def script(stage, kv):
@@ -312,7 +325,7 @@ def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_tt
         await asyncio.sleep(0.5)
         await kv.put("k", "1", ttl=1)
         # Every probe corrects the estimate, so drift alone would put it beyond the expiry only now and then.
-        gateway.gateway.cluster.passed_ms = lambda: cluster_ms(stage) + 60_000
+        gateway.gateway.cluster.expiry_ms = lambda: cluster_ms(stage) + 60_000
         assert await redis.call("GET k") == "1"
         assert await redis.call(f"EVAL {INCR} 1 k") == 2
         assert await redis.call("MULTI", "INCR k", "INCR other", "EXEC") == [3, 1]
@@ -322,7 +335,7 @@ def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_tt
     run(script, mode)
 
 
-@rules.catches("G3", "one node's time counts", "gateway.cluster:ClusterView.passed_ms", "links), 2)", "links), 1)")
+@rules.catches("G3", "one node's time counts", "gateway.cluster:ClusterView.expiry_ms", "links), 2)", "links), 1)")
 def test_a_script_does_not_delete_a_key_because_the_only_connected_node_has_a_fast_clock():
     async def script(stage, kv):
         gateway, redis = await connect(stage)
@@ -344,7 +357,7 @@ def test_a_script_does_not_delete_a_key_because_the_only_connected_node_has_a_fa
 
 
 @rules.catches(
-    "G3", "a new TTL has passed", "gateway.cluster:ClusterView.passed_ms", "*times, self.earliest_ms()", "times"
+    "G3", "a new TTL has passed", "gateway.cluster:ClusterView.expiry_ms", "*times, self.estimate_ms()", "times"
 )
 def test_a_script_keeps_its_ttl_just_after_the_gateways_machine_was_suspended():
     async def script(stage, kv):
@@ -379,7 +392,7 @@ EACH_PROGRAM = pytest.mark.parametrize(
 @rules.catches(
     "G5",
     "unchecked on one key",
-    "server.redis.atomic.batch:JobBatch._write",
+    "frontends.redis.atomic.batch:JobBatch._write",
     "state.value, read.version",
     "state.value, None",
     "paxos",

@@ -8,7 +8,7 @@ from sim.system.gateways import Redis, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
-LINE = "gateway.write_order:_Line."
+ORDER = "frontends.redis.order:Order."
 rules = Rules()
 
 
@@ -21,7 +21,9 @@ async def connect_from_afar(stage, one_way_s):
     return gateway, await Redis.open(gateway.redis_address)
 
 
-@rules.catches("bulk", "no extension", LINE + "_continue", "now + OPERATION_S_MAX", "0")
+@rules.catches(
+    "bulk", "timeout from arrival", ORDER + "set_deadline", "= now + OPERATION_S_MAX", "= call.arrival.time + 3"
+)
 def test_a_line_that_moves_does_not_time_out():
     async def script(stage, kv):
         _, redis = await connect_from_afar(stage, 0.05)
@@ -30,8 +32,7 @@ def test_a_line_that_moves_does_not_time_out():
     run(script)
 
 
-@rules.catches("bulk", "extended for nobody", LINE + "_send_next", "_is_awaited(waiting[0])", "True")
-def test_the_line_of_a_connection_that_was_closed_ends_with_its_timeout():
+def test_the_line_of_a_connection_that_was_closed_is_dropped():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.05)
         redis.send(*["INCRBYFLOAT n 1"] * 100)
@@ -44,7 +45,6 @@ def test_the_line_of_a_connection_that_was_closed_ends_with_its_timeout():
     run(script)
 
 
-@rules.catches("bulk", "extended at shutdown", LINE + "_send_next", "not order.host.stopping", "True")
 def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.05)
@@ -57,7 +57,13 @@ def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
     run(script)
 
 
-@rules.catches("bulk", "extended after a pause", LINE + "_continue", "relay.now()) < deadline", "relay.now()) > 0")
+@rules.catches(
+    "bulk",
+    "a run after a pause",
+    "frontends.redis.pipeline:Pipeline._submit_run",
+    "self._try_refuse_abandoned(writes[0])",
+    "False",
+)
 def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.01)
@@ -71,7 +77,7 @@ def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout():
     run(script)
 
 
-@rules.catches("bulk", "no window", "server.redis.pipeline:Pipeline.start_commands", "+= _size_of(command)", "+= 0")
+@rules.catches("bulk", "no window", "frontends.redis.pipeline:Pipeline.start_commands", "+= _size_of(command)", "+= 0")
 def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0)

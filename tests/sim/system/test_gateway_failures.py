@@ -114,7 +114,7 @@ def test_a_failed_node_delays_an_http_lock_at_most_twice_as_long_as_a_python_loc
     assert delays_s["http"] < min(2 * (delays_s["python"] + HOP_S), TRANSACTION_BOUND_S), delays_s
 
 
-@rules.catches("pause", "not noticed", "gateway.service:Gateway._start", "self.host.pauses.start()", "pass")
+@rules.catches("pause", "not noticed", "gateway.service:Gateway._start", "self.host.resources.pauses.start()", "pass")
 def test_a_gateway_refuses_writes_that_have_outlived_their_timeout_in_its_pause():
     async def script(stage, kv):
         gateway = await start_gateway(stage)
@@ -188,7 +188,7 @@ def test_a_stopping_gateway_answers_the_calls_that_it_has_received_and_ends_wait
 
 
 @rules.catches(
-    "stop", "taken for idle", "server.redis.connection:RedisConnection._try_leave", "not self._is_draining and", ""
+    "stop", "taken for idle", "frontends.redis.connection:RedisConnection._try_leave", "not self._is_draining and", ""
 )
 def test_a_stopping_gateway_does_not_reset_a_client_that_is_still_sending():
     """A reset could discard the last reply, and the client would then send that command again."""

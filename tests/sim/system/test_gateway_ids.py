@@ -8,7 +8,7 @@ import random
 import pytest
 from harness.rules import Rules
 
-from paxoskv.server.api.on_node import start_api
+from paxoskv.server.clients.http_api import start_api
 from paxoskv.sim.system.faults import Nemesis
 from sim.system.gateways import Redis, blocked, first_node, http, start_gateway
 from sim.system.scripted import run

@@ -1,14 +1,21 @@
 """Random seeds with gateways pass, replay exactly, and catch the mutants of a gateway."""
 
 import itertools
+import re
+from collections import Counter
+from functools import partial
+from urllib.parse import quote
 
 import pytest
 from harness.mutants import Mutant, planted
 
+from paxoskv.sim.system import simulation
 from paxoskv.sim.system.branches import GATEWAY_BRANCHES
+from paxoskv.sim.system.redis_client import RedisClient, new_workload
 from paxoskv.sim.system.scenario import GATEWAY_FAULTS
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
+from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 RUNS_MAX = 40
@@ -54,10 +61,83 @@ def test_a_seed_with_gateways_replays_exactly_and_also_runs_without_them():
     assert (report.failure, report.marks["fault kill-gateway"]) == (None, 0)
 
 
-ORDER = "paxoskv.gateway.write_order:"
+class HttpWorkload(RedisClient):
+    """Pipelines of HTTP requests on the Redis clients' keys."""
+
+    def __init__(self, cluster, gateways):
+        super().__init__(cluster, "http")
+        self._gateways, self._keys = gateways, new_workload(cluster).keys
+
+    def _addresses(self):
+        return [str(each.api_address) for each in self._gateways]
+
+    def _draw(self):
+        kind, key = self._rng.choice(("get", "put", "delete", "incr")), self._rng.choice(self._keys)
+        if kind == "incr":
+            return kind, b"redis/counter", 1
+        return kind, key, self._history.new_token() if kind == "put" else None
+
+    async def _call(self):
+        calls = []
+        for kind, key, argument in [self._draw() for _ in range(self._rng.choice((1, 1, 4)))]:
+            calls.append((self._history.begin(self._name, kind, key, argument), kind))
+            line = f"POST /v1/incr/{quote(key)}" if kind == "incr" else f"{kind.upper()} /v1/kv/{quote(key)}"
+            body = argument if kind == "put" else b""
+            self._writer.write(
+                f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+            )
+        for number, kind in calls:
+            head = await self._reader.readuntil(b"\r\n\r\n")
+            status, length = int(head.split()[1]), re.search(rb"Content-Length: (\d+)", head)
+            body = await self._reader.readexactly(int(length[1]) if length else 0)
+            assert status in (200, 204, 404, 500, 503), body
+            self._world.marks[f"http {status}"] += 1
+            if status >= 500:
+                self._history.complete(number, "failed" if status == 503 else "unknown")
+            else:
+                found = status != 404
+                result = int(body) if kind == "incr" else {"get": body if found else None, "delete": found}.get(kind)
+                self._history.complete(number, "ok", result)
+
+
+@pytest.fixture
+def with_http(monkeypatch):
+    """The shipped seeds have no HTTP client, because aiohttp needs `_tasks_through_the_loop` in the simulator."""
+    start_clients = simulation._Simulation._start_clients
+
+    def start_with_http(run, rng):
+        run._start_client("http", partial(HttpWorkload(run._cluster, run._gateways).run, 60))
+        start_clients(run, rng)
+
+    monkeypatch.setattr(simulation, "GatewayServer", partial(simulation.GatewayServer, serves_api=True))
+    monkeypatch.setattr(simulation._Simulation, "_start_clients", start_with_http)
+
+
+@MODES
+@pytest.mark.parametrize("count", [4, RUNS_MAX])
+def test_random_seeds_pass_with_http_beside_scripts_on_several_keys(mode, count, with_http):
+    marks = Counter()
+    for scenario in itertools.islice(short_scenarios(mode, 100), count):
+        report = simulate(scenario)
+        assert report.failure is None, scenario.seed
+        marks += report.marks
+    assert all(marks[name] for name in ("http 200", "http 204", "redis pipeline on busy keys"))
+
+
 MUTANTS = [
     (
-        Mutant("a line is a stack", "G1", ORDER + "WriteOrder.submit", "waiting.append(", "waiting.appendleft("),
+        Mutant(
+            "a follower runs again",
+            "order",
+            "paxoskv.frontends.redis.atomic.executor:Executor._commit_with_followers",
+            "result is None or",
+            "True or",
+        ),
+        "order",
+        0,
+    ),
+    (
+        Mutant("a line is a stack", "G1", "paxoskv.frontends.redis.order:Order._block", ".append(", ".appendleft("),
         "order",
         0,
     ),
@@ -65,9 +145,9 @@ MUTANTS = [
         Mutant(
             "a run is sent again",
             "G1",
-            ORDER + "_Line._results_of",
-            "return answer.results\n",
-            "return answer.results[:1]\n",
+            "paxoskv.gateway.runs:Run._send_transaction",
+            "= answer.results\n",
+            "= answer.results[:1]\n",
         ),
         "duplicate",
         5,
@@ -77,7 +157,7 @@ MUTANTS = [
             "an unknown outcome is definite", "G2", "paxoskv.gateway.relay:result_of", "not error.definite", "False"
         ),
         "illegal",
-        11,
+        94,
     ),
     (
         Mutant(

@@ -11,7 +11,7 @@ from harness.rules import Rules
 
 from paxoskv.core import retry
 from paxoskv.core.address import Address
-from paxoskv.server.api.on_node import start_api
+from paxoskv.server.clients.http_api import start_api
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -80,7 +80,7 @@ def test_any_other_write_with_the_id_is_refused_also_after_a_restart(mode):
     run(script, mode)
 
 
-@rules.catches("R18", "key left out", "server.api.routes:_bind_id", "operation.key,", "", "raft")
+@rules.catches("R18", "key left out", "frontends.http.routes:_bind_id", "operation.key,", "", "raft")
 @MODES
 def test_a_write_to_another_key_is_applied_or_refused(mode):
     async def script(stage, kv):

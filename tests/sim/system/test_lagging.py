@@ -9,12 +9,12 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.client.admin import members
+from paxoskv.frontends.histogram import Histogram
+from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.paxos.records import Record
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
-from paxoskv.server.monitoring.histogram import Histogram
 from paxoskv.server.monitoring.metrics import Scrape
-from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.monitoring.survey import view_of
 from paxoskv.wire.members import SetRouting
 from sim.system.faults import leader_of, probe, seen_by

@@ -416,7 +416,7 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"server.redis.atomic.batch:JobBatch._write": write_unconditionally},
+        {"frontends.redis.atomic.batch:JobBatch._write": write_unconditionally},
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),

@@ -72,10 +72,10 @@ async def written(kv, prefix):
 
 
 @catches("no timeout", JUDGE, "waited_s >= timeout_s", "False", "paxos")
-@catches("redis", "server.redis.pipeline:Pipeline._refuse_abandoned", "operation.kind != GET", "False", "paxos")
-@catches("jobs", "server.redis.atomic.batch:JobBatch.commit", "job.is_abandoned()", "False", "paxos")
+@catches("redis", "frontends.redis.pipeline:Pipeline._try_refuse_abandoned", "operation.kind == GET", "True", "paxos")
+@catches("jobs", "frontends.redis.atomic.batch:JobBatch.commit", "job.is_abandoned()", "False", "paxos")
 @catches("native", "server.clients.connection:ClientConnection._admit", "request.kind != GET", "False", "paxos")
-@catches("http", "server.api.connection:Connection._check_open", "raise error_of(ABANDONED)", "pass", "paxos")
+@catches("http", "frontends.http.connection:Connection._check_open", "raise error_of(ABANDONED)", "pass", "paxos")
 @MODES
 def test_writes_that_outlive_their_timeout_in_a_pause_are_refused_and_fresh_ones_run(mode):
     async def script(stage, kv):
@@ -113,7 +113,7 @@ def test_after_a_short_pause_only_the_writes_of_closed_connections_are_dropped(m
     run(script, mode)
 
 
-@catches("all are as young as the last", "server.redis.pipeline:Pipeline._next_stamp", "== 1", "> 0")
+@catches("all are as young as the last", "frontends.redis.pipeline:Pipeline._next_arrival", "== 1", "> 0")
 def test_reads_and_a_last_write_from_the_end_of_a_long_pause_run():
     async def script(stage, kv):
         await enable_api(stage)
@@ -183,7 +183,7 @@ def test_input_that_flow_control_left_in_the_socket_is_refused_too():
         await asyncio.sleep(0.5)
         assert line.received.count(REFUSED) == 2
 
-    with mock.patch("paxoskv.server.redis.connection._UNPARSED_BYTES_MAX", 1):
+    with mock.patch("paxoskv.frontends.redis.connection._UNPARSED_BYTES_MAX", 1):
         run(script)
 
 

@@ -23,7 +23,7 @@ MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 def fill(stage):
     """Lower the limit of node 1 to its open connections, and return its address."""
     node = stage.server(1).node
-    node.dispatcher.clients_max = node.clients.count
+    node.dispatcher.resources.clients_max = node.clients.count
     return Address.parse(stage.server(1).client_address)
 
 
@@ -59,7 +59,7 @@ def test_idle_status_connections_keep_out_neither_a_health_check_nor_a_client_wi
         address = fill(stage)
         idle = [await connect_for_status(address) for _ in range(40)]
         assert (await idle[-1].status())["clients"] == 1 + 32
-        stage.server(1).node.dispatcher.clients_max += 1
+        stage.server(1).node.dispatcher.resources.clients_max += 1
         async with stage.through(1, timeout=0.5) as client:
             assert await client.put("k", "v")
 

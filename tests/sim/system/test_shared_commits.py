@@ -1,21 +1,39 @@
-"""One connection's scripts on one key share commits, and keep their order."""
+"""One connection's commands, scripts and transactions on the same keys share commits, and keep their order."""
 
 import asyncio
+import contextlib
 from unittest import mock
 
 import pytest
 from harness.rules import Rules
 
 from paxoskv.core import errors
-from paxoskv.server.redis.atomic.executor import _InterruptibleWorker
-from paxoskv.server.redis.atomic.messages import Refusal
-from paxoskv.server.redis.atomic.process import WorkerFailed
+from paxoskv.core.address import Address
+from paxoskv.frontends.redis.atomic.executor import _InterruptibleWorker
+from paxoskv.frontends.redis.atomic.messages import Refusal
+from paxoskv.frontends.redis.atomic.process import WorkerFailed
+from sim.system.gateways import Redis, at_first_evaluation, blocked, start_gateway
 from sim.system.scripted import run
+from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 from sim.system.test_resumed import Line
 
 INCR = "EVAL \"return redis.call('incr', KEYS[1])\" 1 k"
 TAKE = "EVAL \"return tonumber(redis.call('getdel', KEYS[1]))\" 1 k"
-LEND = "server.redis.order:Order._lend_followers"
+LEND = "frontends.redis.order:Order._lend_followers"
+ORDER = "frontends.redis.order:Order."
+BOTH = "\"redis.call('incr', KEYS[2]) return redis.call('incr', KEYS[1])\""
+PATTERNS = {
+    "script on one key": [INCR],
+    "script on two keys": [f"EVAL {BOTH} 2 {{v}}:hits {{v}}:blocked"],
+    "MULTI on two keys": ["MULTI", "INCR a", "INCR b", "EXEC"],
+    "SET NX": ["SET lock me NX PX 60000"],
+    "SET NX and DEL": ["SET lock me NX PX 60000", "DEL lock"],
+    "SET NX and a script": ["SET k 1 NX PX 60000", TAKE],
+    "INCR and EXPIRE": ["INCR k", "EXPIRE k 60"],
+    "INCR and EXPIRE NX": ["INCR k", "EXPIRE k 60 NX"],
+    "INCR and PTTL": ["INCR k", "PTTL k"],
+    "GET and EXPIRE": ["GET session", "EXPIRE session 60"],
+}
 rules = Rules()
 
 
@@ -23,7 +41,7 @@ rules = Rules()
 def _whole_batches(monkeypatch):
     """The simulator otherwise splits some writes, and ends some batches early."""
     monkeypatch.setattr("paxoskv.sim.system.network._SPLIT_SHARE", 0)
-    monkeypatch.setattr("paxoskv.server.redis.atomic.worker._BATCH_CPU_S", 1)
+    monkeypatch.setattr("paxoskv.frontends.redis.atomic.worker._BATCH_CPU_S", 1)
 
 
 def send(stage, commands, node=1):
@@ -54,16 +72,15 @@ def test_sixty_scripts_take_no_longer_through_one_connection_than_through_sixty(
     run(script, mode)
 
 
-@rules.catches("order", "overtakes", "server.redis.atomic.executor:_borrow_followers", "= previous,", "= index,")
-@rules.catches("order", "deletes early", LEND, "unfinished[len(jobs)] is call", "True")
-@rules.catches("order", "skips a plain command", LEND, "break", "continue")
+@rules.catches("order", "overtakes", "frontends.redis.atomic.executor:_borrow_followers", "= previous,", "= index,")
+@rules.catches("order", "deletes early", LEND, "may_delete = False", "may_delete = True")
 def test_a_script_that_deletes_waits_for_earlier_commands_and_later_scripts_wait_for_it():
     async def script(stage, kv):
-        slow = ["SET data 1", "GET data"] * 15
+        slow = ["SET data 1", "GETV data"] * 15
         replies = asyncio.ensure_future(send(stage, [*slow, INCR, INCR, TAKE, INCR, "INCR k", INCR]))
         await asyncio.sleep(0.02)
         assert (await kv.get("k")).value == b"2"
-        assert numbers(await asyncio.wait_for(replies, 1)) == [1, 2, 2, 1, 2, 3]
+        assert numbers(await asyncio.wait_for(replies, 1))[15:] == [1, 2, 2, 1, 2, 3]
 
     run(script)
 
@@ -105,6 +122,101 @@ def test_exec_fails_if_the_script_before_it_has_seen_a_value_in_a_key_that_was_a
         line.send(f"{TAKE}\r\nMULTI\r\nINCR k\r\nEXEC\r\n".encode())
         await asyncio.sleep(0.5)
         assert line.received.split() == [b"+OK", b":7", b"+OK", b"+QUEUED", b"*-1"]
+
+    run(script)
+
+
+async def connect(stage, host="gateway"):
+    if host == "gateway":
+        return await Redis.open((await start_gateway(stage)).redis_address)
+    return await Redis.open(Address.parse(stage.server(1).client_address))
+
+
+@pytest.mark.parametrize(("mode", "host"), [("paxos", "gateway"), ("paxos", "node"), ("raft", "gateway")])
+def test_one_connection_makes_2000_calls_a_second_on_the_same_keys(mode, host):
+    async def script(stage, kv):
+        redis, rates = await connect(stage, host), {}
+        await kv.put("session", "x")
+        for name, commands in PATTERNS.items():
+            began = stage.now
+            replies = await redis.pipeline(*commands * 200)
+            rates[name] = 200 / (stage.now - began)
+            assert not [reply for reply in replies if isinstance(reply, str) and reply.startswith("-")], name
+        assert min(rates.values()) > 2000, rates
+
+    run(script, mode)
+
+
+MIXED = [
+    "SET $ 1 NX", "SET $ 2 NX", "GET $", "INCR $", "TTL $", "EXPIRE $ 100 NX", "EXPIRE $ 50 NX", "TTL $",
+    "EXPIRE $ 200 GT",
+    "EXPIRE $ 300 LT", "SET $ 5 XX KEEPTTL GET", "TTL $", "PERSIST $", "PERSIST $", "APPEND $ x", "INCR $", "STRLEN $",
+    "GETEX $ EX 70", "TTL $", "CAS $ 5x 7", "CAS $ 5x 8", "INCRBYFLOAT $ 0.5", "GETDEL $", "GETDEL $", "EXISTS $",
+    "SET $ a XX", "SETNX $ b", "GETSET $ c", "SETRANGE $ 3 d", "GETRANGE $ 0 0", "PEXPIRE $ 0", "TYPE $", "SET $ e",
+    "DEL $", "DEL $", "TTL $", "SET $ f EX 90", "SET $ g", "TTL $", "SET $ h PXAT 5", "GET $", "SETEX $ 80 i", "GET $",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("host", ["gateway", "node"])
+def test_plain_commands_get_the_same_replies_in_a_shared_commit_and_need_no_worker(host):
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        began, expected = stage.now, [await redis.call(each.replace("$", "alone")) for each in MIXED]
+        alone_s, began = stage.now - began, stage.now
+        with at_first_evaluation(bool) as evaluations:
+            assert await redis.pipeline(*[each.replace("$", "shared") for each in MIXED]) == expected
+        assert (stage.now - began < alone_s / 2, evaluations) == (True, [])
+        assert await kv.ttl("shared") == pytest.approx(80, abs=0.5)
+
+    run(script)
+
+
+@rules.catches("order", "no version", ORDER + "_may_share_commit", "call.uses_version or", "")
+def test_commands_that_use_a_version_get_a_committed_one():
+    async def script(stage, kv):
+        redis = await connect(stage)
+        *_, (value, version), _ = await redis.pipeline(*["INCR k", "PTTL k"] * 4, "GETV k", "PTTL k")
+        assert (value, version) == ("4", (await kv.get("k")).version)
+
+    run(script)
+
+
+@rules.catches("order", "overtakes the first key", ORDER + "_may_join_group", "not line[-1].keys", "False", "a")
+@rules.catches(
+    "order", "overtakes another key", ORDER + "_may_join_group", "self.blocked.keys().isdisjoint(keys[1:])", "True", "b"
+)
+@pytest.mark.parametrize("key", "ab")
+def test_a_job_on_two_keys_does_not_overtake_a_command_on_one_of_them(key):
+    async def script(stage, kv):
+        redis, both = await connect(stage), ["MULTI", "INCR a", "INCR b", "EXEC"]
+        replies = await redis.pipeline(*both * 2, f"INCRBY {key} 10", *both * 2)
+        assert replies[8] == 12
+        assert replies[-1] == [4 + 10 * (key == each) for each in "ab"]
+        assert await redis.call("MGET a b") == list(map(str, replies[-1]))
+
+    run(script)
+
+
+@rules.catches(
+    "order", "a read is in doubt", "frontends.redis.pipeline:Pipeline._finish_single", "definite(result)", "result"
+)
+def test_a_shared_commit_in_doubt_takes_effect_at_most_once_and_its_reads_fail_definitely():
+    async def script(stage, kv):
+        gateway = await start_gateway(stage)
+        redis, host = await Redis.open(gateway.redis_address), gateway.gateway.host
+        submit = host.submit
+        with contextlib.ExitStack() as stack:
+
+            def lose_replies_of_commit(operations, session, is_counted=True):
+                if operations[0].condition is not None:
+                    stack.enter_context(blocked(stage, (1, 2, 3), [gateway.host]))
+                submit(operations, session, is_counted)
+
+            host.submit = lose_replies_of_commit
+            replies = await redis.pipeline(*["INCR k", "GET k"] * 4)
+        assert [str(each).split()[0] for each in replies] == ["1", *["-CLUSTERDOWN", "-UNKNOWN"] * 3, "-CLUSTERDOWN"]
+        await asyncio.sleep(0.5)
+        assert (await kv.get("k")).value == b"4"
 
     run(script)
 

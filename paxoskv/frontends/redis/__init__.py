@@ -1,0 +1,13 @@
+"""The Redis-compatible API: the client port also speaks RESP2 and RESP3.
+
+A command passes through these modules:
+
+    connection   socket, flow control and the `backlog` of input; `fair_queue` shares the host between connections
+    parser       bytes to commands
+    pipeline     checks a command (`rights`, `validation`), runs its handler (`commands`) and keeps replies in order
+    order        holds an operation back until earlier commands on its key allow it to start
+    atomic       executes scripts, transactions, and the commands that are atomic over several keys or share a commit
+    replies      results to bytes
+
+`session` holds the per-connection settings that commands can read and change. `cursors` holds the positions of scans.
+"""

@@ -1,0 +1,228 @@
+"""During an outage, a Redis or HTTP command gets an error within about its timeout, and does not run afterwards."""
+
+import asyncio
+import contextlib
+import itertools
+
+import pytest
+from harness.rules import Rules
+
+from paxoskv.core.address import Address
+from paxoskv.frontends.request_stats import RequestStats
+from sim.system.gateways import INCR, Redis, blocked, start_gateway
+from sim.system.scripted import run
+from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api  # noqa: F401
+
+SLOWEST_S = 5
+STALLS = "frontends.stalls:Stalls."
+HOSTS = pytest.mark.parametrize("host", ["gateway", "node"])
+PATTERNS = {
+    "one lock": (4, lambda number: [f"SET lock {number} NX"]),
+    "many keys": (200, lambda number: [f"SET k{number} {number}"]),
+    "one counter": (200, lambda number: ["INCR n", "PTTL n"]),
+    "one script": (4, lambda number: [f"EVAL {INCR} 2 a b"]),
+    "many transactions": (20, lambda number: ["MULTI", f"SET a{number} 1", f"SET b{number} 1", "EXEC"]),
+    "deletions": (4, lambda number: [f"GET g{number}", f"DEL k{number} j{number}"]),
+    "scans": (2, lambda number: ["SCAN 0"]),
+}
+rules = Rules()
+
+
+async def connect(stage, host):
+    address = (await start_gateway(stage)).redis_address if host == "gateway" else stage.server(1).client_address
+    return await Redis.open(Address.parse(str(address)))
+
+
+async def send_steadily(stage, redis, per_s, seconds, commands_of):
+    """Send on one connection without waiting. Returns a task for the last reply to each call, with its wait."""
+    sent = asyncio.Queue()
+
+    async def read():
+        replies = []
+        for _ in range(per_s * seconds):
+            began, count = await sent.get()
+            replies.append((str((await redis.read_many(count))[-1]), stage.now - began))
+        return replies
+
+    reading = asyncio.create_task(read())
+    for number in range(per_s * seconds):
+        redis.send(*(commands := commands_of(number)))
+        sent.put_nowait((stage.now, len(commands)))
+        await asyncio.sleep(1 / per_s)
+    return reading
+
+
+@rules.catches(
+    "wait", "no timeouts", STALLS + "record", "host.now() >= deadline - _EARLY_S", "False", "gateway", "one lock"
+)
+@HOSTS
+@pytest.mark.parametrize("pattern", PATTERNS)
+def test_no_reply_takes_much_longer_than_a_timeout_and_no_refused_write_runs(host, pattern):
+    per_s, commands_of = PATTERNS[pattern]
+
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        with stage.killed(2, 3):
+            await asyncio.sleep(1)
+            reading = await send_steadily(stage, redis, per_s, 8, commands_of)
+            await asyncio.wait([reading], timeout=SLOWEST_S)
+            assert reading.done()
+        replies = reading.result()
+        assert max(wait for _, wait in replies) < SLOWEST_S
+        assert {reply.split()[0] for reply, _ in replies} <= {"-CLUSTERDOWN", "-TRYAGAIN"}
+        await asyncio.sleep(2)
+        assert await redis.call("DBSIZE") == 0
+        assert not str(await redis.call(*commands_of(0))).startswith(("-CLUSTERDOWN", "-TRYAGAIN"))
+
+    run(script)
+
+
+@rules.catches("wait", "only a gateway", STALLS + "record", "host.now() >= deadline - _EARLY_S", "False")
+def test_the_wait_is_bounded_on_a_node_whose_peers_answer_but_cannot_write():
+    """A node that has lost its links refuses commands at once, so only such a fault makes them wait there."""
+
+    async def script(stage, kv):
+        redis = await connect(stage, "node")
+        for node in (2, 3):
+            stage.server(node).node._storage.stall(True)
+        replies = await (await send_steadily(stage, redis, 4, 8, PATTERNS["one lock"][1]))
+        assert all(reply.startswith("-") for reply, _ in replies)
+        assert max(wait for _, wait in replies) < SLOWEST_S
+
+    run(script)
+
+
+@HOSTS
+def test_the_same_holds_in_raft_mode(host):
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        with stage.killed(2, 3):
+            await asyncio.sleep(2)
+            replies = await (await send_steadily(stage, redis, 4, 8, PATTERNS["one lock"][1]))
+        assert max(wait for _, wait in replies) < SLOWEST_S
+        await asyncio.sleep(2)
+        assert await redis.call("GET lock") is None
+
+    run(script, "raft")
+
+
+def replicas_of(stage, key):
+    return stage.server(1).node.dispatcher.replicas_of(key.encode())
+
+
+def has_quorum(stage, key, dead):
+    return len(set(replicas_of(stage, key)) - set(dead)) >= 2
+
+
+@rules.catches("wait", "all shards", STALLS + "check", "self._is_out_of_reach(replicas)", "True", "gateway", "FULL")
+@rules.catches("wait", "all blamed", STALLS + "_is_out_of_reach", "bool(replicas)", "False", "gateway", "two keys")
+@HOSTS
+@pytest.mark.parametrize("case", ["KEY", "FULL", "two keys"])
+def test_the_keys_of_healthy_shards_keep_working(host, case):
+    def keys_of(number):
+        return [f"k{number}", f"j{7 * number}"][: 1 + (case == "two keys")]
+
+    def commands_of(number):
+        return [f"MGET {' '.join(keys_of(number))}" if case == "two keys" else f"SET k{number} v"]
+
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        await redis.call("CLIENT ORDER FULL" if case == "FULL" else "PING")
+        with stage.paused(4, 5):
+            replies = await (await send_steadily(stage, redis, 300 if case == "KEY" else 30, 6, commands_of))
+        expected = [all(has_quorum(stage, key, (4, 5)) for key in keys_of(each)) for each in range(len(replies))]
+        assert [not reply.startswith("-") for reply, _ in replies] == expected
+        assert 0 < sum(expected) < len(expected)
+        assert max(wait for _, wait in replies) < SLOWEST_S
+
+    run(script, nodes=5, replicas=3)
+
+
+@rules.catches("wait", "silence", STALLS + "_blame_replicas", "self._silent.update(shards)", "pass")
+@rules.catches(
+    "wait",
+    "a whole timeout",
+    "frontends.redis.order:Order.set_deadline",
+    "self._stalls.timed_out_at + _AFTER_TIMEOUT_S",
+    "0",
+)
+def test_the_wait_is_also_bounded_if_the_gateway_reaches_nodes_that_do_not_reach_each_other():
+    async def script(stage, kv):
+        redis, nodes = await connect(stage, "gateway"), range(1, 6)
+        keys = sorted(map(str, range(200)), key=lambda key: replicas_of(stage, key))
+        by_shard = [list(each) for _, each in itertools.groupby(keys, lambda key: replicas_of(stage, key))]
+        with blocked(stage, nodes, nodes):
+            await asyncio.sleep(1)
+            began = stage.now
+            await redis.pipeline("CLIENT ORDER FULL", *[f"GET {key}" for key in by_shard[0][:4] + by_shard[1][:4]])
+            assert stage.now - began < SLOWEST_S
+
+    run(script, nodes=5, replicas=3)
+
+
+@rules.catches(
+    "wait", "bulk jobs", "frontends.redis.atomic.executor:Executor._commit_next", "<= self._timed_out_at", "< 0"
+)
+def test_the_msets_of_many_connections_do_not_each_wait_for_a_timeout_in_turn():
+    async def script(stage, kv):
+        gateway = await start_gateway(stage)
+        clients = [await Redis.open(gateway.redis_address) for _ in range(4)]
+        with stage.killed(2, 3):
+            await asyncio.sleep(1)
+            began = stage.now
+            replies = await asyncio.gather(*[each.call("MSET a 1 b 1") for each in clients])
+            assert stage.now - began < SLOWEST_S
+        assert {reply.split()[0] for reply in replies} <= {"-CLUSTERDOWN", "-TRYAGAIN"}
+
+    run(script)
+
+
+@HOSTS
+def test_a_bulk_load_that_takes_many_timeouts_succeeds_and_its_wait_is_measured(host):
+    async def script(stage, kv):
+        gateway = await start_gateway(stage) if host == "gateway" else None
+        front = gateway.gateway.host if gateway else stage.server(1).node.dispatcher
+        sessions = (gateway.gateway.connections if gateway else stage.server(1).node.clients).redis
+        stats = front.resources.stats = RequestStats()
+        redis = await Redis.open(gateway.redis_address) if gateway else await connect(stage, host)
+        network, delay_s = stage.world.network, stage.world.network.delay_s
+        network.delay_s = lambda route: delay_s(route) + 0.2 * (stage.here.address not in route)
+        began = stage.now
+        redis.send(*[f"SET k{number:04} v" for number in range(4000)])
+        await asyncio.sleep(0.1)
+        assert sessions.queued_bytes() == pytest.approx((4000 - 256) * 31, rel=0.1)
+        assert await redis.read_many(4000) == ["OK"] * 4000
+        assert stage.now - began > 6
+        assert sessions.queued_bytes() == 0
+        assert stats.latency["put"].sum_s / 4000 > (stage.now - began) / 3
+
+    run(script)
+
+
+@rules.catches("wait", "http", "frontends.http.connection:Connection._run", "+ _REFUSES_S", "- 1", "gateway")
+@HOSTS
+def test_pipelined_http_requests_do_not_each_wait_for_a_timeout_in_turn(host):
+    async def script(stage, kv):
+        await enable_api(stage)
+        address = (await start_gateway(stage)).api_address if host == "gateway" else api_address(stage, 1)
+        reader, writer = await asyncio.open_connection(*address)
+
+        async def statuses(count):
+            writer.write(
+                b"".join(b"PUT /v1/kv/k%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % each for each in range(count))
+            )
+            return [(await reader.readuntil(b"HTTP/1.1 "), await reader.read(3))[1] for _ in range(count)]
+
+        with contextlib.closing(writer):
+            with stage.killed(2, 3):
+                await asyncio.sleep(1)
+                began = stage.now
+                assert set(await statuses(50)) == {b"503"}
+                assert stage.now - began < 6
+            await asyncio.sleep(0.5)
+            assert set(await statuses(3)) == {b"204"}
+
+    run(script)
+
+
+test_mutant = rules.mutant_test()
