@@ -15,8 +15,8 @@ pytest_plugins = [
     f"harness.{name}"
     for name in ("cpu_time", "failed_seed", "fork_server", "shared", "steady_clock", "tiers", "scheduling")
 ]
-# These need root, so they run only when they are named, as by `make test-hosts`.
-collect_ignore = ["hosts", "kubernetes", "machine"]
+# These need root or large installations, so they run only when they are named, as by `make test-hosts`.
+collect_ignore = ["hosts", "kubernetes", "libraries", "machine"]
 
 # The same examples in every run, and no deadline that a busy machine could miss.
 hypothesis.settings.register_profile(
