@@ -59,7 +59,7 @@ ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
 	record-times test-newest has-newest-python has-release-tools \
-	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes soak clean
+	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes test-libraries soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -77,6 +77,7 @@ help:
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
 	@echo "make test-machine  follow the systemd guide and cut the power on an emulated machine; needs root and qemu"
 	@echo "make test-kubernetes  build the image, and follow the Kubernetes and Compose guides; needs root and buildah"
+	@echo "make test-libraries  run the Redis libraries in the manual's table through a gateway; needs Node.js, PHP and Ruby"
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
@@ -134,7 +135,7 @@ lint: $(INSTALLED)
 
 # Needs Node.js 20.19 or later, so it is not part of `make test`.
 lint-js: $(ESLINT)
-	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/server/monitoring/static tests/node_clients
+	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/server/monitoring/static tests/node_clients tests/libraries
 
 $(ESLINT): tests/eslint/package-lock.json
 	cd tests/eslint && npm ci --no-audit --no-fund
@@ -173,13 +174,13 @@ test-newest: has-newest-python
 	PIP_ONLY_BINARY=:all: $(MAKE) --no-print-directory test PYTHON=$(NEWEST_PYTHON) VENV=.build/python$(NEWEST_VERSION)
 
 # These programs are checked first, because a test that needs one may come an hour into the run.
-RELEASE_PROGRAMS := curl haproxy jq nginx node npm prometheus promtool redis-cli redis-server strace systemd-analyze
+RELEASE_PROGRAMS := curl haproxy jq nginx node npm php prometheus promtool redis-cli redis-server ruby strace systemd-analyze
 test-release: $(INSTALLED) $(if $(STAGES),,has-release-tools)
 	@$(BIN)/python tests/release_stages.py $(STAGES)
 
 has-release-tools: can-compile has-newest-python
 	@missing=$$(for program in $(RELEASE_PROGRAMS); do command -v $$program >/dev/null || printf ' %s' $$program; done); \
-		[ -z "$$missing" ] || { echo "test-release needs these programs on the PATH:$$missing; .ci/run lists the packages"; exit 1; }
+		[ -z "$$missing" ] || { echo "test-release needs these programs on the PATH:$$missing; .ci/run and make test-libraries list the packages"; exit 1; }
 
 # These tests mostly wait for slow links and timeouts, so two run at a time. The one that bounds latency runs alone.
 test-hosts: bytecode
@@ -194,6 +195,10 @@ test-machine: bytecode
 # gets longer before it counts as hung.
 test-kubernetes: bytecode
 	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --numprocesses 3 --verbose -o faulthandler_timeout=3600
+
+# The first run installs the Node.js and Python libraries into .build/libraries.
+test-libraries: bytecode
+	$(BIN)/python -m pytest $(or $(TESTS),tests/libraries)
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
@@ -318,4 +323,4 @@ clean:
 	@for each in $(wildcard $(VENV) $(COMPILED_VENV)); do \
 		if $(call IS_OWN,$$each); then rm -rf $$each; else echo "keeping $$each, which may be your own; to remove it: rm -r $$each"; fi; \
 	done
-	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/unoptimised .build/spec .build/python3.* build dist site *.egg-info
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/unoptimised .build/spec .build/python3.* build dist site *.egg-info

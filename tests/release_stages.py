@@ -27,6 +27,9 @@ _FOLDERS = ("tests/sim/system/", "tests/sim/", "tests/check/", "tests/server/", 
 _FOLDERS += ("tests/compat/", "tests/tools/", "tests/docs/", "tests/comparison/", "tests/deploy/", _TOP_LEVEL, "tests/")
 # No stage runs these.
 _NEED_ROOT = ("tests/hosts/", "tests/kubernetes/", "tests/machine/")
+# Only the stage test-libraries runs these.
+_LIBRARIES = "tests/libraries/"
+_JAVASCRIPT = ("paxoskv/server/monitoring/static/", "tests/eslint/", "tests/node_clients/", "tests/libraries/node/")
 _COMPILED_TESTS = ("tests/compiled/", "tests/server/", "tests/storage/", "tests/wire/", "tests/core/cluster/")
 _COMPILED_TESTS += ("tests/tools/local/", "tests/cli/data/")
 # Prose and figures, as opposed to code and test data.
@@ -98,16 +101,17 @@ def list_stages(files):
     tests = _Tests(files)
     common = under(*_TESTED) + tests.shared_files()
     stages = [
-        make("lint-js", under("paxoskv/server/monitoring/static/", "tests/eslint/", "tests/node_clients/", "Makefile")),
+        make("lint-js", under(*_JAVASCRIPT, "Makefile")),
         make("test", files),
         make("test-docs", files),  # The site has a page for every file that the manual links to.
         make("test-lowest", under(*_PACKAGE, "tests/lowest_versions.py")),
+        make("test-libraries", inputs_of(under(_LIBRARIES))),
         make("test-newest", files),
         make("spec", [name for name in under("spec/", "Makefile") if name != "spec/checked.sha256"]),
     ]
     for index, folder in enumerate(_FOLDERS):
         others = tuple(each for each in _FOLDERS[:index] if each.startswith(folder))
-        own = [name for name in under(folder) if not name.startswith((*others, *_NEED_ROOT))]
+        own = [name for name in under(folder) if not name.startswith((*others, *_NEED_ROOT, _LIBRARIES))]
         # The empty marker expression selects every tier.
         paths = own if folder == _TOP_LEVEL else [folder, *[f"--ignore-glob='{each}*'" for each in others]]
         command = ["make", "--no-print-directory", "test-long", f"TESTS=-m '' {' '.join(paths)}"]

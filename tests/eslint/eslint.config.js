@@ -3,8 +3,8 @@ import globals from "globals";
 
 export default [
   js.configs.recommended,
-  { ignores: ["tests/node_clients/**"], languageOptions: { globals: globals.browser } },
-  { files: ["tests/node_clients/**/*.js"], languageOptions: { globals: globals.nodeBuiltin } },
+  { ignores: ["tests/node_clients/**", "tests/libraries/**"], languageOptions: { globals: globals.browser } },
+  { files: ["tests/node_clients/**/*.js", "tests/libraries/**/*.js"], languageOptions: { globals: globals.nodeBuiltin } },
   {
     rules: {
       eqeqeq: "error",
