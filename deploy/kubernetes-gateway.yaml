@@ -52,7 +52,8 @@ spec:
             failureThreshold: 6
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-            limits: {memory: 512Mi}
+            # This covers all of the gateway's buffers at once. See "Size its memory" in docs/guides/any-language.md.
+            limits: {memory: 3Gi}
           # The user is set here and not for the pod, so that the application keeps its own.
           securityContext:
             runAsNonRoot: true

@@ -130,6 +130,14 @@ class Unavailable(PaxosKVError):
     is_key_busy = False  # Internal: the node has answered with `KEY_BUSY_REASON`.
 
 
+def from_reason(kind: type[PaxosKVError], reason: object, message: str) -> PaxosKVError:
+    """Return the exception for an error that a node has sent with this reason."""
+    error = kind(message)
+    if isinstance(error, Unavailable) and reason == KEY_BUSY_REASON:
+        error.is_key_busy = True
+    return error
+
+
 KEY_BUSY_REASON: Final = b"timed out waiting for another transaction; nothing was changed, try again"
 """Part of the client protocol, which has no status for a busy key: nodes of every release send exactly these bytes."""
 

@@ -14,10 +14,7 @@ def refusal(error: type[errors.PaxosKVError], reason: str) -> Result:
 def error_of(result: Result) -> errors.PaxosKVError:
     """Return the exception for a result with an error status."""
     reason = result.value.decode(errors="replace") if isinstance(result.value, bytes) else ""
-    error = errors.BY_STATUS[result.status](reason)
-    if isinstance(error, errors.Unavailable) and result.value == errors.KEY_BUSY_REASON:
-        error.is_key_busy = True
-    return error
+    return errors.from_reason(errors.BY_STATUS[result.status], result.value, reason)
 
 
 STOPPING: Final = refusal(errors.ShuttingDown, "the node is stopping; use another one")

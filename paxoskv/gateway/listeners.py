@@ -21,6 +21,7 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
+from paxoskv.wire.net.ready_order import DatedFactory, ReadyOrder
 
 Place = Address | Path
 """A TCP address, or the path of a Unix socket."""
@@ -78,8 +79,11 @@ def check_exposure(option: str, place: Place, user: str, trusts_local_users: boo
 class UnixListener:
     """A listening Unix socket, and its file."""
 
-    def __init__(self, path: Path, factory: Callable[[], asyncio.Protocol], what: str, mode: int) -> None:
-        """`what` names the listener in errors."""
+    def __init__(
+        self, path: Path, factory: Callable[[], asyncio.Protocol], what: str, mode: int, order: ReadyOrder | None = None
+    ) -> None:
+        """`what` names the listener in errors. `order` dates the connections that arrive during a pause."""
+        self._order = order
         self._path, self._factory, self._what, self._mode = path, factory, what, mode
         self._server: asyncio.Server | None = None
         self._file: os.stat_result | None = None
@@ -95,7 +99,8 @@ class UnixListener:
             # Nobody can connect before `listen`, so the umask's mode is never in force.
             os.chmod(self._path, self._mode)
             loop = asyncio.get_running_loop()
-            self._server = await loop.create_unix_server(self._factory, sock=listener, backlog=_BACKLOG)
+            factory = self._factory if self._order is None else DatedFactory(self._order, listener, self._factory)
+            self._server = await loop.create_unix_server(factory, sock=listener, backlog=_BACKLOG)
         except OSError as error:
             listener.close()
             self.close()

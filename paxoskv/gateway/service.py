@@ -23,6 +23,7 @@ from paxoskv.gateway.waits import GatewayServices
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire.client import TOO_MANY
+from paxoskv.wire.net.ready_order import ReadyOrder
 from paxoskv.wire.net.sockets import keep_alive
 
 if TYPE_CHECKING:
@@ -68,6 +69,8 @@ class Gateway:
         self.host = GatewayHost(client, self.cluster, log, redis_address, settings.runs_scripts)
         self.connections = Connections(self.host, Sessions(settings.redis_serial, settings.script_worker))
         self._listeners: list[Port | UnixListener] = []
+        self._ready_order: ReadyOrder | None = None
+        """Set if a listener is a Unix socket, and this system can date its input."""
         self._monitor: GatewayMonitor | None = None
         self._monitoring_port: Port | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -95,6 +98,7 @@ class Gateway:
         settings = self._settings
         self.host.resources.pauses.start()
         self._spawn(self._check_pauses())
+        self._spawn(self._evict_slow_clients())
         self._spawn(self.cluster.follow_nodes())
         self._spawn(self.cluster.follow_rights())
         # These two import aiohttp, which is slow, so they come before any caller is accepted.
@@ -104,19 +108,39 @@ class Gateway:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CONNECT_S):
                 await self.cluster.has_answered.wait()
+        if (isinstance(settings.redis, Path) or isinstance(settings.api, Path)) and ReadyOrder.is_supported():
+            self._ready_order = self.host.resources.pauses.ready_order = ReadyOrder()
+            self._ready_order.on_queued = self.host.resources.pauses.record_queued_connection
         if settings.redis is not None:
             await self._listen(settings.redis, partial(_NewRedisClient, self.host, self.connections), "redis")
         if settings.api is not None and accept_http is not None:
             await self._listen(settings.api, accept_http, "api")
+        self._start_ready_order()
         # This port opens last, because Kubernetes starts the application as soon as its sidecar's probe passes.
         if self._monitoring_port is not None:
             await self._monitoring_port.open()
             self._log.info("serving http", url=f"http://{settings.http}/")
 
+    def _start_ready_order(self) -> None:
+        try:
+            if self._ready_order is not None:
+                self._ready_order.start()
+        except OSError as error:
+            effect = "after a freeze, recent writes on a Unix socket may be refused too"
+            self._log.warning("timers not available", reason=error.strerror, effect=effect)
+
     async def _check_pauses(self) -> None:
         while True:
             await asyncio.sleep(_PAUSE_CHECK_S)
             self.host.resources.pauses.check()
+
+    async def _evict_slow_clients(self) -> None:
+        budget = self.host.resources.output_budget
+        while True:
+            refused = budget.refused
+            await asyncio.sleep(_PAUSE_CHECK_S)
+            if count := budget.make_room(budget.refused > refused):
+                self._log.warning("clients closed", count=count, reason="their unread replies fill the reply buffer")
 
     def _prepare_api(self, place: Place) -> Callable[[], asyncio.Protocol]:
         from paxoskv.frontends.http.connection import Connection, time_requests
@@ -136,7 +160,7 @@ class Gateway:
 
     async def _listen(self, place: Place, accept: Callable[[], asyncio.Protocol], what: str) -> None:
         if isinstance(place, Path):
-            self._listeners.append(UnixListener(place, accept, what, self._settings.socket_mode))
+            self._listeners.append(UnixListener(place, accept, what, self._settings.socket_mode, self._ready_order))
         else:
             self._listeners.append(Port(place, accept, what, self._log))
         await self._listeners[-1].open()
@@ -183,6 +207,8 @@ class Gateway:
     async def _close(self) -> None:
         self.host.stopping = True
         self._close_listeners()
+        if self._ready_order is not None:
+            self._ready_order.close()
         await self.connections.close_front_ends()
         for task in self._tasks:
             task.cancel()

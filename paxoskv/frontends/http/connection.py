@@ -39,7 +39,7 @@ _LARGE_BODY_BYTES: Final = 32 * 1024
 _WITHOUT_KEYS: Final = frozenset(("id", "openapi"))
 """The routes that never wait for the cluster."""
 _TIMEOUT_S_MIN: Final = 2.0
-_REFUSES_S: Final = 1.0
+_REFUSES_S: Final = 5.0
 """For how long after a failure the pipelined requests count as having waited for it."""
 _HOST: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]*)?")
 _SLOW: Final = HttpError(errors.BadRequest("the request has arrived too slowly"), 408)
@@ -102,6 +102,7 @@ class Connection(web.RequestHandler):
         self._epoch = 0
         """The epoch of the current request. See `_run`."""
         self._refuses_until = 0.0
+        self._has_pipelined = False
         self._reading: asyncio.Timeout | None = None
         """Ends a long poll, or the wait for a lock, when the host stops."""
         self._closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -144,8 +145,11 @@ class Connection(web.RequestHandler):
             super().data_received(data)
         except Exception:  # A fault in the parser must not end the node.
             self._socket.abort()
+        # aiohttp stops reading behind a long pipeline, and the kernel may then know a wrong age for the input.
+        self._has_pipelined = self._has_pipelined or len(self._messages) > 1
         if is_first:
-            self._stamp = self._sender.last_stamp() if len(self._messages) == 1 else self._sender.stamp
+            is_dated = len(self._messages) == 1 and not self._has_pipelined
+            self._stamp = self._sender.last_stamp() if is_dated else self._sender.stamp
 
     def pause_writing(self) -> None:
         super().pause_writing()

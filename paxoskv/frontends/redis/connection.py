@@ -131,7 +131,8 @@ class RedisConnection(asyncio.Protocol):
 
     def queued_bytes(self) -> int:
         """Estimate the size of the commands that have been received, and have not started."""
-        return self._unparsed.size + self._parsed_bytes_per_command * len(self._pipeline.queued)
+        parsed_bytes = self._parsed_bytes_per_command * len(self._pipeline.queued)
+        return self._unparsed.size + parsed_bytes + self._pipeline.blocked_bytes()
 
     def leave(self) -> "asyncio.Future[None]":
         """Answer the commands that have begun, then disconnect. The future resolves when that is done."""

@@ -23,17 +23,21 @@ input of a pause comes out within a known number of passes, and is stamped with 
 
 This counts no bytes, so it works above TLS too. It treats a request from the pause's last moment like one from its
 first. Linux does know the age of a connection's newest bytes, so `Sender.last_stamp` dates the last request exactly.
+A Unix socket has no such age. There a gateway dates the first request, to within a second (`wire.net.ready_order`).
 """
 
 import asyncio
 import math
 from collections import deque
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from paxoskv.core import errors
 from paxoskv.core.results import Result
 from paxoskv.wire.net.machine import current_machine
-from paxoskv.wire.net.sockets import has_hung_up, last_read_age_s
+from paxoskv.wire.net.sockets import has_hung_up, is_unix, last_read_age_s
+
+if TYPE_CHECKING:
+    from paxoskv.wire.net.ready_order import ReadyOrder
 
 ABANDONED: Final = Result(
     errors.Unavailable.status, b"the node was paused while this request waited; nothing was changed, try again", 0
@@ -48,6 +52,8 @@ _ACCEPT_PASSES: Final = 32
 """A port empties a full accept queue in 16 bursts, and setting up a connection takes a few passes more."""
 _FULL_BYTES: Final = 32 * 1024
 """A smaller read has emptied its socket, whose window was then too large to have held the sender back."""
+_UNIX_FULL_BYTES: Final = 4 * 1024
+"""The same for a Unix socket. It counts the overhead of each send, so about 280 short commands fill it."""
 _BACKLOG_S: Final = 1.0
 """Time for a sender's kernel to deliver what it has held back. If the sender has gone, any reply discards the rest."""
 
@@ -58,6 +64,8 @@ class Pauses:
     def __init__(self) -> None:
         self.total_s = 0.0
         """The length of all pauses that `check` has noticed."""
+        self.ready_order: ReadyOrder | None = None
+        """Dates the input of Unix sockets. Only a gateway that listens on one sets this."""
         self._machine = current_machine()
         self._resumed_at = -math.inf
         self._sampled_at = math.inf
@@ -88,6 +96,11 @@ class Pauses:
         if self.is_catching_up():
             asyncio.get_running_loop().call_soon(self._count_pass)
 
+    def record_queued_connection(self) -> None:
+        """Do not count a pass against `_ACCEPT_PASSES`, for a listener that accepts only one connection in each."""
+        del self._passes[_ACCEPT_PASSES // 2]
+        self._passes.appendleft(self._passes[0])
+
     def is_catching_up(self) -> bool:
         """Whether a pause has ended within the last `_ACCEPT_PASSES`."""
         return self._passes[0] < self.total_s
@@ -99,6 +112,10 @@ class Pauses:
     def running_s(self) -> float:
         """Return the time since the latest pause."""
         return self._machine.monotonic() - self._resumed_at
+
+    def stamp_at(self, time: float) -> float:
+        """Return a lower bound for the clock's reading at a monotonic time. It is exact within the latest pause."""
+        return self.total_s - max(self._resumed_at - time, 0.0)
 
     def stamp_peer_input(self) -> float:
         """Return the stamp of a read from a peer. A peer sends no work before this node has answered its handshake."""
@@ -135,13 +152,21 @@ class Sender:
             and (pauses.is_catching_up() or pauses.running_s() < self._backlog_until)
         ):
             return
-        self.stamp = pauses.total_before(passes)
-        is_full = self.stamp < total_s and size >= _FULL_BYTES
+        self.stamp = max(self.stamp, pauses.total_before(passes))
+        is_large, transport = size >= _FULL_BYTES, self.transport
+        if self.stamp < total_s and transport is not None and is_unix(transport):
+            is_large = size >= _UNIX_FULL_BYTES
+            # A later read, or one behind a full socket, may get bytes that are older than their place in the order.
+            if pauses.ready_order is not None and not is_same_pause and not self._backlog_until:
+                self.stamp = max(self.stamp, pauses.stamp_at(pauses.ready_order.arrived_after(transport)))
+        is_full = self.stamp < total_s and is_large
         self._backlog_until = pauses.running_s() + _BACKLOG_S if is_full else 0.0
 
     def record_resumed_reading(self) -> None:
         """Record the end of flow control. If a pause fell into it, the socket still holds that pause's input."""
         total_s = self._pauses.check()
+        if self._pauses.ready_order is not None and self.transport is not None:
+            self._pauses.ready_order.hold(self.transport)
         if self._read_at < total_s:
             self._read_at, self._backlog_until = total_s, self._pauses.running_s() + _BACKLOG_S
 

@@ -31,6 +31,11 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     return _is_ready(transport, 0) if info is None else info[0] > _ESTABLISHED
 
 
+def is_unix(transport: asyncio.BaseTransport) -> bool:
+    """Whether an accepted connection is on a Unix socket, whose name is a path."""
+    return isinstance(transport.get_extra_info("sockname"), str)
+
+
 def last_read_age_s(transport: asyncio.BaseTransport) -> float:
     """Return how long ago the last byte that was read had arrived, or infinity if the kernel cannot tell."""
     info = _read_tcp_info(transport)

@@ -102,4 +102,17 @@ def test_a_transaction_on_a_thousand_keys_has_the_time_and_the_room_that_it_has_
     run(script)
 
 
+def test_a_client_that_reads_no_replies_is_disconnected_once_they_fill_the_budget():
+    async def script(stage, kv):
+        gateway, redis = await connect_from_afar(stage, 0)
+        gateway.gateway.host.resources.output_budget.bytes_max = 2 << 20
+        await kv.put("large", "x" * 500_000)
+        redis.writer.transport.pause_reading()
+        redis.send(*["GET large"] * 40)
+        await asyncio.sleep(5)
+        assert gateway.gateway.connections.count == 0
+
+    run(script)
+
+
 test_mutant = rules.mutant_test()

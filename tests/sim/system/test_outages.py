@@ -3,12 +3,15 @@
 import asyncio
 import contextlib
 import itertools
+from unittest import mock
 
 import pytest
 from harness.rules import Rules
 
 from paxoskv.core.address import Address
 from paxoskv.frontends.request_stats import RequestStats
+from paxoskv.sim.system.nodes import InlineWorker
+from paxoskv.transactions.results import UNANSWERED
 from sim.system.gateways import INCR, Redis, blocked, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api  # noqa: F401
@@ -114,8 +117,9 @@ def has_quorum(stage, key, dead):
     return len(set(replicas_of(stage, key)) - set(dead)) >= 2
 
 
-@rules.catches("wait", "all shards", STALLS + "check", "self._is_out_of_reach(replicas)", "True", "gateway", "FULL")
-@rules.catches("wait", "all blamed", STALLS + "_is_out_of_reach", "bool(replicas)", "False", "gateway", "two keys")
+@rules.catches(
+    "wait", "all shards", STALLS + "_is_silent", "not is_majority(replicas, self._reachable)", "True", "gateway", "FULL"
+)
 @HOSTS
 @pytest.mark.parametrize("case", ["KEY", "FULL", "two keys"])
 def test_the_keys_of_healthy_shards_keep_working(host, case):
@@ -138,7 +142,7 @@ def test_the_keys_of_healthy_shards_keep_working(host, case):
     run(script, nodes=5, replicas=3)
 
 
-@rules.catches("wait", "silence", STALLS + "_blame_replicas", "self._silent.update(shards)", "pass")
+@rules.catches("wait", "silence", STALLS + "_is_silent", "silent <= shards", "False")
 @rules.catches(
     "wait",
     "a whole timeout",
@@ -161,7 +165,7 @@ def test_the_wait_is_also_bounded_if_the_gateway_reaches_nodes_that_do_not_reach
 
 
 @rules.catches(
-    "wait", "bulk jobs", "frontends.redis.atomic.executor:Executor._commit_next", "<= self._timed_out_at", "< 0"
+    "wait", "bulk jobs", "frontends.redis.atomic.executor:Executor._commit_bulk", "is_error(results[0])", "False"
 )
 def test_the_msets_of_many_connections_do_not_each_wait_for_a_timeout_in_turn():
     async def script(stage, kv):
@@ -197,6 +201,80 @@ def test_a_bulk_load_that_takes_many_timeouts_succeeds_and_its_wait_is_measured(
         assert stats.latency["put"].sum_s / 4000 > (stage.now - began) / 3
 
     run(script)
+
+
+@rules.catches(
+    "wait",
+    "bulk batches",
+    "frontends.redis.atomic.executor:Executor._commit_bulk",
+    "<= queue.timed_out_at else",
+    "< 0 else",
+)
+def test_neither_do_msets_that_share_a_batch_across_shards():
+    async def script(stage, kv):
+        clients, dispatcher = [await connect(stage, "node") for _ in range(5)], stage.server(1).node.dispatcher
+        dispatcher.replicas_of = lambda key: (1, 2, 3, key[-1])  # A shard for each key.
+
+        def time_out(transaction, needs, session):
+            answer = [(transaction.operation, UNANSWERED)]
+            asyncio.get_running_loop().call_later(
+                transaction.operation.deadline - dispatcher.now(), dispatcher.deliver, answer
+            )
+
+        dispatcher.begin, began = time_out, stage.now
+        await asyncio.gather(*[each.call(f"MSET hot 1 k{number} 1") for number, each in enumerate(clients)])
+        assert stage.now - began < SLOWEST_S
+
+    run(script)
+
+
+def key_in(stage, is_healthy, dead=(4, 5)):
+    return (key for key in map(str, itertools.count()) if has_quorum(stage, key, dead) == is_healthy)
+
+
+@rules.catches("wait", "any shard", STALLS + "_is_silent", "silent <= shards", "silent & shards", "MSET")
+@pytest.mark.parametrize("command", ["MSET", "DEL"])
+def test_a_failed_command_on_two_shards_does_not_get_the_healthy_one_refused(command):
+    async def script(stage, kv):
+        redis, good = await connect(stage, "node"), key_in(stage, True)
+        keys = [next(key_in(stage, False)), next(good)]
+        for node in (4, 5):
+            stage.server(node).node._storage.stall(True)
+        first = f"MSET {keys[0]} 1 {keys[1]} 1" if command == "MSET" else f"DEL {keys[0]} {keys[1]}"
+        await kv.put(keys[1], "v")
+        replies = await redis.pipeline(f"SET {next(good)} v", first, *[f"SET {next(good)} v" for _ in range(400)])
+        assert replies[2:] == ["OK"] * 400
+
+    run(script, nodes=5, replicas=3)
+
+
+def test_an_mset_on_a_healthy_shard_succeeds_behind_another_connections_msets_on_a_lost_one():
+    async def script(stage, kv):
+        gateway, good, bad = await start_gateway(stage), key_in(stage, True), key_in(stage, False)
+        one, other = [await Redis.open(gateway.redis_address) for _ in range(2)]
+        with stage.paused(4, 5):
+            gateway.gateway.connections.redis.executor._window._free = 4
+            one.send(*[f"MSET {next(bad)} 1 {next(bad)} 1" for _ in range(6)])
+            await asyncio.sleep(0.1)
+            async with asyncio.timeout(SLOWEST_S):
+                assert await other.call(f"MSET {next(good)} 1 {next(good)} 1") == "OK"
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_busy_key_gets_only_its_own_commands_refused_also_through_a_single_node(mode):
+    async def script(stage, kv):
+        gateway = await start_gateway(stage)
+        redis = await Redis.open(gateway.redis_address)
+        with stage.cut_link(gateway.host, 1), stage.cut_link(gateway.host, 3):
+            await asyncio.sleep(4)
+            with mock.patch.object(InlineWorker, "evaluate", side_effect=lambda *_: asyncio.Future()):
+                sets = [f"SET k{number} v" for number in range(400)]
+                replies = await redis.pipeline(f"EVAL {INCR} 1 busy", *sets, "GET busy")
+        assert [reply.split()[0] for reply in replies] == ["-TRYAGAIN", *["OK"] * 400, "-TRYAGAIN"]
+
+    run(script, mode)
 
 
 @rules.catches("wait", "http", "frontends.http.connection:Connection._run", "+ _REFUSES_S", "- 1", "gateway")

@@ -221,4 +221,36 @@ def test_a_shared_commit_in_doubt_takes_effect_at_most_once_and_its_reads_fail_d
     run(script)
 
 
+@rules.catches("order", "waits for a later script", LEND, "and not isinstance(first.operation, Job)", "and False")
+@rules.catches(
+    "order",
+    "waits for another's script",
+    "frontends.redis.atomic.executor:Executor.submit",
+    "= self._plain_queues",
+    "= self._one_key_queues",
+)
+def test_plain_commands_do_not_wait_for_a_busy_worker():
+    async def script(stage, kv):
+        redis, other = await connect(stage, "node"), await connect(stage, "node")
+        with mock.patch.object(_InterruptibleWorker, "evaluate", side_effect=lambda _: asyncio.Future()):
+            other.send(INCR)
+            await asyncio.sleep(0.1)
+            redis.send(*["INCR k", "GET k"] * 4, INCR)
+            assert await asyncio.wait_for(redis.read_many(8), 1) == [1, "1", 2, "2", 3, "3", 4, "4"]
+
+    run(script)
+
+
+@rules.catches("pause", "shared reads", ORDER + "_job_of", "call.kind != GET", "True")
+def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run():
+    async def script(stage, kv):
+        redis = await connect(stage, "node")
+        with stage.paused(1):
+            redis.send(*["INCR k", "GET k"] * 6)
+            await asyncio.sleep(4)
+        assert [each and each.split()[0] for each in await redis.read_many(12)] == ["-TRYAGAIN", None] * 6
+
+    run(script)
+
+
 test_mutant = rules.mutant_test()

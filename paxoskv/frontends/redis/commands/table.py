@@ -94,7 +94,7 @@ class SingleCall(CommandCall):
 class Plan(CommandCall):
     """A call that runs in one or more steps, each a list of concurrent operations."""
 
-    __slots__ = ("built_bytes", "finish", "is_first_step", "keys", "left", "operations", "results")
+    __slots__ = ("built_bytes", "finish", "is_first_step", "keys", "left", "operations", "results", "step_keys")
 
     def __init__(self, operations: list[Operation], finish: Finish) -> None:
         super().__init__()
@@ -104,6 +104,8 @@ class Plan(CommandCall):
         self.operations = operations
         self.is_first_step = True
         self.finish = finish
+        self.step_keys: list[bytes] = []
+        """The key of each operation of the current step."""
         self.results: list[Result] = []
         self.left = 0
         """How many of the results are missing."""

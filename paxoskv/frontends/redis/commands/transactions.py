@@ -24,6 +24,7 @@ from paxoskv.frontends.redis.commands.table import (
     each_key,
     find,
     in_windows,
+    printable,
     worst_failure,
 )
 from paxoskv.frontends.redis.session import Session
@@ -44,7 +45,10 @@ _FLAGS: Final = "noscript loading stale fast allow_busy"
 def enqueue(session: Session, spec: Command, words: list[bytes], keys: Sequence[bytes]) -> bytes:
     """Add a command to the open transaction. Raises CommandError."""
     transaction = session.transaction
-    if spec.name in _FORBIDDEN or (spec.name == "select" and words[1] != b"0"):
+    selects_other_database = spec.name == "select" and words[1] != b"0"
+    if selects_other_database:
+        session.host.resources.log_unsupported("database", printable(words[1], 128))
+    if spec.name in _FORBIDDEN or selects_other_database:
         raise CommandError("ERR Command not allowed inside a transaction")
     if spec.covers_all:
         raise CommandError(COVERS_ALL)
