@@ -263,6 +263,7 @@ agreement: $(INSTALLED)
 	cd tests && "$(abspath $(BIN))/python" -m check.key_value.test_agreement 0 200000
 	cd tests && "$(abspath $(BIN))/python" -m check.transactions.test_agreement 0 200000
 	cd tests && "$(abspath $(BIN))/python" -m check.elements.test_agreement 0 100000
+	cd tests && "$(abspath $(BIN))/python" -m check.elements.test_total_queue 0 200000
 
 bench: $(INSTALLED)
 	$(BIN)/python -m bench.run $(if $(AGAINST),--against $(AGAINST))

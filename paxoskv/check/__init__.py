@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from paxoskv.check import formats as formats
     from paxoskv.check import models as models
     from paxoskv.check.checker import BUDGET, check
-    from paxoskv.check.formats import Unreadable, read, read_transactions, write, write_jsonl
+    from paxoskv.check.formats import Unreadable, read, read_transactions, write, write_edn, write_jsonl
     from paxoskv.check.history import Fault, History, Operation
     from paxoskv.check.keying import Keying
     from paxoskv.check.model.counterexample import Counterexample, ElementAnomaly
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from paxoskv.check.transactions.history import Transaction, TransactionHistory
     from paxoskv.check.transactions.recorder import TransactionCall, TransactionRecorder
     from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
-    from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
+    from paxoskv.check.verdict import ElementCounts, KeyVerdict, Result, Verdict, Way
 
 __all__ = [
     "BUDGET",
@@ -39,6 +39,7 @@ __all__ = [
     "Counterexample",
     "Edge",
     "ElementAnomaly",
+    "ElementCounts",
     "Fault",
     "FrozenMap",
     "History",
@@ -71,6 +72,7 @@ __all__ = [
     "read",
     "read_transactions",
     "write",
+    "write_edn",
     "write_html",
     "write_jsonl",
 ]
@@ -78,7 +80,7 @@ __all__ = [
 # The checker is imported on first use, because every pytest run imports this package to load `pytest_plugin`.
 _EXPORTS = {
     "paxoskv.check.checker": ("BUDGET", "check"),
-    "paxoskv.check.formats": ("Unreadable", "read", "read_transactions", "write", "write_jsonl"),
+    "paxoskv.check.formats": ("Unreadable", "read", "read_transactions", "write", "write_edn", "write_jsonl"),
     "paxoskv.check.history": ("Fault", "History", "Operation"),
     "paxoskv.check.keying": ("Keying",),
     "paxoskv.check.model.counterexample": ("Counterexample", "ElementAnomaly"),
@@ -93,7 +95,7 @@ _EXPORTS = {
     "paxoskv.check.transactions.history": ("Transaction", "TransactionHistory"),
     "paxoskv.check.transactions.recorder": ("TransactionCall", "TransactionRecorder"),
     "paxoskv.check.transactions.result": ("Anomaly", "Edge", "TransactionResult"),
-    "paxoskv.check.verdict": ("KeyVerdict", "Result", "Verdict", "Way"),
+    "paxoskv.check.verdict": ("ElementCounts", "KeyVerdict", "Result", "Verdict", "Way"),
 }
 _SUBMODULES = ("formats", "models")
 

@@ -11,7 +11,7 @@ class Verdict(enum.Enum):
     """The verdict on a key or a whole history. Compare it with `Verdict.OK`, because every verdict is truthy."""
 
     OK = "ok"
-    """A pass. The history is linearizable or, for transactions, no anomaly was found."""
+    """A pass. The history is linearizable or, for transactions and `TotalQueue`, no anomaly was found."""
     ILLEGAL = "illegal"
     """A violation. No order of the operations explains every answer."""
     UNKNOWN = "unknown"
@@ -35,11 +35,35 @@ class Way(enum.Enum):
     """The built-in queue, with distinct elements; near-linear."""
     SET = "set"
     """The built-in set, with distinct elements; near-linear, unless removes leave the order of many reads open."""
+    TOTAL_QUEUE = "total-queue"
+    """The built-in at-least-once queue, whose elements are only counted; linear."""
     SEARCH = "search"
     """Wing, Gong and Lowe's search, for everything else; exponential in the worst case."""
 
 
 WITNESS_OPERATIONS_MAX = 6
+
+
+@dataclass(frozen=True, slots=True)
+class ElementCounts:
+    """What became of the elements of one built-in queue or set, whatever the verdict.
+
+    Attributes:
+        acknowledged: The number of elements whose enqueue or add succeeded, and of the initial ones.
+        missing: All of those that were never seen again, as the history writes them. A long one is abbreviated. In a
+            queue, they never came out. In a set, they are not in the last read, and no call may have removed them.
+        unanswered: The number of unanswered dequeues and drains, or of the unanswered reads at the end of a set.
+        recovered: The number of elements that were seen although their enqueue or add failed or was not answered.
+        duplicated: The number of times that an element came out of a queue more often than it was enqueued.
+        invented: The number of elements that were seen although no call tried to enqueue or add them.
+    """
+
+    acknowledged: int
+    missing: tuple[str, ...]
+    unanswered: int
+    recovered: int
+    duplicated: int
+    invented: int
 
 
 @dataclass(slots=True)
@@ -59,6 +83,7 @@ class KeyVerdict:
         states: The number of states that the search visited, or 0 if no search was needed.
         seconds: The time that it took to decide.
         counterexample: Takes the place of `witness` if the key was checked against a `Model`.
+        elements: What became of the elements of a built-in queue or set. Otherwise None.
     """
 
     key: bytes
@@ -72,6 +97,7 @@ class KeyVerdict:
     states: int = 0
     seconds: float = 0.0
     counterexample: Counterexample | None = None
+    elements: ElementCounts | None = None
 
 
 @dataclass(slots=True)

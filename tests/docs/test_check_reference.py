@@ -16,10 +16,19 @@ GROUPS = {
     "record-model": ["ModelRecorder", "ModelCall"],
     "record-transactions": ["TransactionRecorder", "TransactionCall"],
     "isolation": ["check_transactions", "assert_consistent", "TransactionResult", "NotConsistent"],
-    "files": ["read", "read_transactions", "write", "write_jsonl", "write_html", "Unreadable"],
+    "files": ["read", "read_transactions", "write", "write_jsonl", "write_edn", "write_html", "Unreadable"],
 }
 # The page gives one line to each of these, and links to its source.
-DATA_CLASSES = ["KeyVerdict", "Counterexample", "ElementAnomaly", "Anomaly", "Edge", "History", "Operation"]
+DATA_CLASSES = [
+    "KeyVerdict",
+    "Counterexample",
+    "ElementAnomaly",
+    "ElementCounts",
+    "Anomaly",
+    "Edge",
+    "History",
+    "Operation",
+]
 DATA_CLASSES += ["ModelHistory", "ModelOperation", "TransactionHistory", "Transaction", "Fault", "Keying"]
 BRIEF = qualify(
     Recorder="initially history now fault",

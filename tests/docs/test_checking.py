@@ -1,15 +1,20 @@
 """The examples in the checker's guides behave as described."""
 
+import contextlib
 import io
 import re
+import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 from harness.examples import assert_shown, invoke, run_pytest, transcript
 from harness.manual import example
+from harness.waiting import eventually
 
 from paxoskv.check import Verdict, check, read
+from paxoskv.tools.local.launcher import free_ports
 
 GUIDE = "docs/guides/check-a-history.md"
 MODEL_GUIDE = "docs/guides/write-a-model.md"
@@ -124,6 +129,29 @@ def test_the_queue_model_names_the_lost_element(tmp_path, monkeypatch) -> None:
     Path("queue.edn").write_text(example(MODEL_GUIDE, ":f :drain"))
     [(command, shown)] = transcript(example(MODEL_GUIDE, "--model queue"))
     assert_shown(shown, invoke(command, codes=[1]))
+
+
+@pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
+def test_a_redis_list_is_valid_until_its_failover_loses_jobs(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("redis_queue.py").write_text(example(MODEL_GUIDE, "TotalQueue()"))
+    ports = list(map(str, free_ports(2)))
+    server = ["redis-server", "--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0", "--port"]
+    commands = [*server, ports[0]], [*server, ports[1]]
+    with contextlib.ExitStack() as stack:
+        for port, command in zip(ports, commands, strict=True):
+            stack.callback(stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)).kill)
+            eventually(
+                lambda port=port: (
+                    b"PONG"
+                    in subprocess.run(["redis-cli", "-p", port, "PING"], capture_output=True, check=False).stdout
+                )
+            )
+        for command, shown in transcript(example(MODEL_GUIDE, "--model total-queue")):
+            if command.startswith("python"):
+                subprocess.run([sys.executable, "redis_queue.py", *ports, *command.split()[4:]], check=True, timeout=60)
+            else:
+                assert_shown(shown, invoke(command, codes=[int("NOT" in shown)]))
 
 
 def test_the_command_says_where_the_keys_come_from(tmp_path) -> None:

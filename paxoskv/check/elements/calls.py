@@ -17,7 +17,7 @@ Poll = Callable[[], None]
 
 NEVER: Final = 1 << 60
 """Later than every time of a history. It is the finish of an unanswered call, and the point of one that never ran."""
-_ELEMENTS_NAMED_MAX: Final = 10
+NAMED_MAX: Final = 10
 
 
 @dataclass(slots=True, eq=False)
@@ -73,7 +73,7 @@ class Violation(Exception):
         """The call with the impossible result, and then the others by their importance for the proof."""
         self.claim = claim or f"Element {abbreviate(elements[0])} was {kind}"
         self.reason = f"{reason}."
-        self.mentioned = [*(() if claim else elements[:1]), *others[:_ELEMENTS_NAMED_MAX]]
+        self.mentioned = [*(() if claim else elements[:1]), *others[:NAMED_MAX]]
         """The elements to point out in a long result."""
         if not claim and len(elements) > 1:
             self.reason += f" Also {kind}: {name_elements(elements[1:])}."
@@ -81,7 +81,12 @@ class Violation(Exception):
 
 def name_elements(elements: Sequence[Hashable]) -> str:
     """The first few elements, as in "1, 2 and 3" or "1, 2 and 98 more"."""
-    names = [abbreviate(each) for each in elements[:_ELEMENTS_NAMED_MAX]]
-    if len(elements) > len(names):
-        names.append(f"{len(elements) - len(names):,} more")
+    return join_names([abbreviate(each) for each in elements[:NAMED_MAX]], len(elements))
+
+
+def join_names(all_names: Sequence[str], count: int = 0) -> str:
+    """Like `name_elements`, for elements that are already text. `count` is their number, if not all are given."""
+    names, count = list(all_names[:NAMED_MAX]), count or len(all_names)
+    if count > len(names):
+        names.append(f"{count - len(names):,} more")
     return f"{', '.join(names[:-1])} and {names[-1]}" if len(names) > 1 else names[0]

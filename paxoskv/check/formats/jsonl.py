@@ -315,8 +315,7 @@ def line_of_initial(key: bytes, value: Value, version: int | None) -> str:
 def write(history: History | TransactionHistory, target: TextIO) -> None:
     """Write a history to a stream as JSON Lines, with its initial values and faults.
 
-    `read()` or `read_transactions()` reads it back. A `ModelHistory` cannot be written, because its values can be any
-    objects.
+    `read()` or `read_transactions()` reads it back. For the history of a queue or a set, use `write_edn()`.
 
     Args:
         history: The history to write.

@@ -8,7 +8,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 from paxoskv.check.formats import edn, jsonl, jsonl_transactions
 from paxoskv.check.formats.ambiguity import Converted
-from paxoskv.check.formats.jepsen import bank, clocks, elle, entries, generic, key_value, knossos, workloads
+from paxoskv.check.formats.jepsen import bank, clocks, drains, elle, entries, generic, key_value, knossos, workloads
 from paxoskv.check.formats.jepsen.bank import to_account
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
 from paxoskv.check.formats.jepsen.elle import to_atom, to_state
@@ -22,7 +22,7 @@ from paxoskv.check.formats.spelling import Spelling
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
 from paxoskv.check.model.model import Model, ModelHistory
-from paxoskv.check.models import MultiRegister
+from paxoskv.check.models import MultiRegister, TotalQueue
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS, TransactionHistory
 from paxoskv.check.transactions.text import show
 from paxoskv.check.transactions.validation import InvalidTransaction, check_history, index_writes
@@ -244,7 +244,8 @@ def read_for_model(
         history.warnings += recording.warnings
         return history
 
-    history = _convert_calls(_read_jepsen(format, blocks, options), options, model, convert, progress)
+    found = _read_entries(format, blocks, options, is_total_queue=isinstance(model, TotalQueue))
+    history = _convert_calls(found.pair(options), options, model, convert, progress)
     if not len(history):
         raise Unreadable(0, _EMPTY)
     return history
@@ -325,16 +326,19 @@ class _Entries(NamedTuple):
         return recording
 
 
-def _read_entries(format: str, blocks: Iterator[bytes], options: ReadOptions) -> _Entries:
+def _read_entries(format: str, blocks: Iterator[bytes], options: ReadOptions, is_total_queue: bool = False) -> _Entries:
     # Invalid UTF-8 is an error only if it reaches a key or a value.
     text = (block.decode(errors="surrogateescape") for block in blocks)
     ignored: Counter[str] = Counter()
     warnings: list[str] = []
+    fields = entries.FIELDS_WITH_ERROR if is_total_queue else entries.FIELDS
     if format == "jepsen-log":
-        stream = entries.read_log(text, ignored)
+        stream = entries.read_log(text, ignored, fields)
     else:
         spelling = Spelling(entries.SYNONYMS, (*entries.FIELDS, *options.ignore_fields), warnings)
-        stream = (entries.read_edn if format == "jepsen-edn" else entries.read_json)(text, spelling)
+        stream = (entries.read_edn if format == "jepsen-edn" else entries.read_json)(text, spelling, fields)
+    if is_total_queue:
+        stream = drains.unnest(drains.mark_empty_dequeues(stream))
     return _Entries(elle.with_default_process(elle.with_default_function(stream)), ignored, warnings)
 
 

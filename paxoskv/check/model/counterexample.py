@@ -119,9 +119,8 @@ class Counterexample:
     Each entry of `steps` and `blocked` has the attributes `operation` (the `ModelOperation`), `call` (the model's
     description of it) and `state` (the description of the state after it, or None if it is blocked).
 
-    A built-in queue or set with distinct elements has an `anomaly`, which says more. Its order then gets a search of
-    at most 10,000 states, and none if there is a drain. Without a result, `order` and `steps` are empty, `state` is
-    "(not computed)", and `blocked` has the first call of the anomaly.
+    A built-in queue or set with distinct elements has an `anomaly`, which says more. No order is searched for then:
+    `order` and `steps` are empty, `state` is "(not computed)", and `blocked` has the first call of the anomaly.
 
     Attributes:
         order: The numbers of all operations in the order.

@@ -13,6 +13,7 @@ from typing import Any, Final, TextIO, overload
 
 from paxoskv.check.history import KINDS, OUTCOMES, Fault, History
 from paxoskv.check.model.model import ModelHistory
+from paxoskv.check.models import property_of
 from paxoskv.check.report import document, model_page, transaction_page
 from paxoskv.check.report.chunks import Chunks, KeyLocation, text_of
 from paxoskv.check.report.key_prefix import common_prefix
@@ -99,7 +100,9 @@ def write_html(
         raise _mismatch(history, result, "Result of check(history)")
     with _create(path) as target:
         if isinstance(history, ModelHistory):
-            target.write(model_page.render(history, result, _ranked(result), _HEADLINES[result.verdict], source))
+            words = {Verdict.OK: property_of(history).capitalize(), Verdict.ILLEGAL: f"Not {property_of(history)}"}
+            headline = (_HEADLINES | words)[result.verdict]
+            target.write(model_page.render(history, result, _ranked(result), headline, source))
         else:
             _write(target, history, result, source, operations_max)
 

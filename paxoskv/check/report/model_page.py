@@ -5,8 +5,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 from typing import Final, NamedTuple
 
+from paxoskv.check.elements.accounting import describe_counts
 from paxoskv.check.model.counterexample import Counterexample, ElementAnomaly, Step, by_start
 from paxoskv.check.model.model import ModelHistory
+from paxoskv.check.models import property_of
 from paxoskv.check.report import document
 from paxoskv.check.report.key_prefix import common_prefix
 from paxoskv.check.sentences import count_of, name, printable, quote, when
@@ -42,6 +44,8 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
     """The whole page. `ranked` lists the keys in display order."""
     prefix = common_prefix(each.key for each in ranked).encode()
     sections = ["\n".join(_key_section(history, verdict, prefix)) for verdict in ranked[:_SECTIONS_MAX]]
+    if overview := "\n".join(_overview(history, result)):
+        sections.insert(0, overview)
     if len(ranked) > 1:
         keys = [
             (quote(each.key.removeprefix(prefix)), each.verdict.value, f"{each.operations:,}", each.sentence)
@@ -71,10 +75,28 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
     return document.filled(document.resource(__package__, "model.html"), substitutions)
 
 
+def _overview(history: ModelHistory, result: Result) -> Iterator[str]:
+    """The warnings, and what became of the elements of a queue or a set."""
+    for warning in (*history.warnings, *result.warnings):
+        yield f'<p><b class="unknown">Warning:</b> {_text(warning)}</p>'
+    if counts := describe_counts(result.keys):
+        yield f"<p><b>Elements:</b> {_text(counts)}</p>"
+    listed = [
+        '<p class="call">'
+        + _text(f"Key {quote(each.key)}: " * bool(each.key) + ", ".join(each.elements.missing))
+        + "</p>"
+        for each in result.keys
+        if each.elements is not None and each.elements.missing
+    ]
+    if listed:
+        yield f"<details><summary>All elements that were never seen again</summary>{''.join(listed)}</details>"
+
+
 def _key_section(history: ModelHistory, verdict: KeyVerdict, prefix: bytes) -> Iterator[str]:
     if verdict.key:
         yield f'<h2 class="{verdict.verdict.value}">Key {_text(quote(verdict.key.removeprefix(prefix)))}</h2>'
-    yield f"<p>{_text(verdict.sentence or 'These operations are linearizable.')}</p>"
+    sentence = verdict.sentence or f"These operations are {property_of(history)}."
+    yield f"<p>{_text(sentence)}</p>"
     if (example := verdict.counterexample) is not None:
         if example.anomaly is not None:
             yield from _anomaly(example.anomaly)

@@ -11,7 +11,7 @@ from typing import Final
 
 from paxoskv.check.key_value.normal import Tick
 from paxoskv.check.running.runner import STOPPED, Runner, SearchJob, Task
-from paxoskv.check.verdict import KeyVerdict, Verdict
+from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
 OnKey = Callable[[KeyVerdict], None]
 
@@ -25,6 +25,10 @@ _STATES_PER_OPERATION: Final = 2
 def describe_timeout(seconds: float) -> str:
     """The sentence for a key that a timeout left undecided."""
     return f"Undecided: the timeout of {seconds:g} s expired."
+
+
+def _may_need_budget(verdict: KeyVerdict) -> bool:
+    return verdict.verdict is Verdict.UNKNOWN and verdict.way is not Way.TOTAL_QUEUE
 
 
 class Schedule:
@@ -53,7 +57,7 @@ class Schedule:
                 self._record(verdict)
                 if verdict.why == STOPPED:
                     self._explain_stop(verdict)
-                elif verdict.verdict is Verdict.UNKNOWN and self._allowance(base, verdict.operations) < self._budget:
+                elif _may_need_budget(verdict) and self._allowance(base, verdict.operations) < self._budget:
                     retry.add(verdict.key)
                     continue
                 on_key(verdict)

@@ -2,14 +2,17 @@
 
 import json
 import shlex
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Self
 
 import click
 
-from paxoskv.check import History, KeyVerdict, Result, Verdict
+from paxoskv.check import History, KeyVerdict, Result, Verdict, Way
+from paxoskv.check.elements.accounting import describe_counts
+from paxoskv.check.elements.calls import NAMED_MAX
 from paxoskv.check.formats import line_of_operation
 from paxoskv.check.model.model import ModelHistory
+from paxoskv.check.models import property_of
 from paxoskv.check.sentences import count_of, list_witness, printable, quote
 from paxoskv.cli import make_console
 
@@ -74,12 +77,13 @@ class Outcome:
         ranked = sorted(result.keys, key=lambda key: _RANKS[key.verdict])
         return cls(
             EXIT_CODES[result.verdict],
-            _headline(result),
+            _headline(result, property_of(history)),
             fields,
             findings=_findings([key for key in ranked if key.sentence], history),
             table=[_table_row(key) for key in ranked[:_KEYS_SHOWN_MAX]],
             statistics=_statistics(result, read_s),
             notes=[
+                *_element_notes(result),
                 *([] if keying is None else [f"keys: {keying}"]),
                 *(f"ignored {reason}: {count:,}" for reason, count in history.ignored.items()),
             ],
@@ -122,13 +126,15 @@ class Outcome:
         click.echo(self.headline)
 
 
-def _headline(result: Result) -> str:
+def _headline(result: Result, passed: str) -> str:
     if result.verdict is not Verdict.UNKNOWN:
-        return "linearizable" if result.verdict is Verdict.OK else "NOT linearizable"
+        return passed if result.verdict is Verdict.OK else f"NOT {passed}"
     if result.timed_out:
         return "undecided: timed out; raise --timeout"
     if not result.answered:
         return f"unknown: none of the {result.operations:,} calls was answered, so the history proves nothing"
+    if Way.TOTAL_QUEUE.value in result.ways:
+        return "unknown: loss cannot be decided without a final drain, and a result for every drain"
     return "unknown: the search ran out of its budget or of memory"
 
 
@@ -152,6 +158,8 @@ def _key_fields(key: KeyVerdict) -> dict[str, Any]:
         fields["witness"] = [json.loads(line_of_operation(each, number=each.number)) for each in key.witness]
     if key.counterexample is not None:
         fields["counterexample"] = key.counterexample.to_json()
+    if key.elements is not None:
+        fields["elements"] = asdict(key.elements)
     return fields
 
 
@@ -168,6 +176,12 @@ def _findings(keys: list[KeyVerdict], history: History | ModelHistory) -> list[s
     if len(keys) > _KEYS_SHOWN_MAX:
         lines += [f"and {len(keys) - _KEYS_SHOWN_MAX:,} more keys like these; --json shows all", ""]
     return lines
+
+
+def _element_notes(result: Result) -> list[str]:
+    counts = describe_counts(result.keys)
+    is_cut_short = sum(len(key.elements.missing) for key in result.keys if key.elements is not None) > NAMED_MAX
+    return [f"elements: {counts}" + "; --json lists all" * is_cut_short] if counts else []
 
 
 def _table_row(key: KeyVerdict) -> tuple[str, ...]:

@@ -13,7 +13,6 @@ from harness.mutants import Mutant, planted
 
 from check.elements import oracle
 from paxoskv.check import ModelHistory, ModelOperation, Verdict, check
-from paxoskv.check.elements import task
 from paxoskv.check.models import Queue, Set
 
 KINDS = {
@@ -184,11 +183,6 @@ def compare(model, seed):
     return found.counterexample.anomaly.kind
 
 
-@pytest.fixture(autouse=True)
-def without_the_general_search(monkeypatch):
-    monkeypatch.setattr(task, "_ORDER_STATES_MAX", 0)
-
-
 @pytest.mark.parametrize("model", KINDS)
 def test_verdicts_orders_and_proofs_match_the_oracle(model):
     kinds = collections.Counter(compare(model, seed) for seed in range(1500))
@@ -272,7 +266,6 @@ def test_the_oracle_catches_a_broken_rule(name, where, old, new, seed):
 
 def main():
     """Compare the seeds from FIRST up to LAST, and print every disagreement."""
-    task._ORDER_STATES_MAX = 0
     disagreements = 0
     for model in KINDS:
         kinds = collections.Counter()

@@ -223,18 +223,6 @@ def test_the_reduction_of_a_proof_does_not_depend_on_what_is_left_of_the_budget(
     assert sorted(step.operation.number for step in found.counterexample.anomaly.calls) == [15, 16, 17, 18]
 
 
-def test_a_pass_gets_a_warning_if_the_call_that_would_reveal_a_loss_has_no_result():
-    [warning] = check(
-        history(Queue(), (0, 1, *dequeue(None)), (2, 3, *enqueue(1)), (4, None, "drain", None, None))
-    ).warnings
-    assert warning.startswith("a drain has no result")
-    *calls, drain = sequence(dequeue(None), enqueue(1), ("drain", None, None))
-    assert check(ModelHistory(Queue(), [*calls, replace(drain, outcome="failed")])).warnings == [warning]
-    calls = (0, 1, *read()), (2, 3, *add(1)), (4, None, *read())
-    assert check(history(Set(), *calls)).warnings == ["the last read has no result, so a lost element may go unnoticed"]
-    assert check(history(Set(), *calls, (4, 5, *read(1)))).warnings == []
-
-
 def test_a_growing_set_needs_no_backtracking_however_many_calls_overlap():
     adds = [(0, None, *add(element)) for element in range(60)]
     reads = [(1, 2 + at, *read(*range(at % 60))) for at in range(120)]
@@ -266,11 +254,11 @@ def test_a_repeated_element_or_a_subclass_gets_the_general_search(model, update)
     assert check(ModelHistory(model, [replace(first, outcome="failed"), second])).keys[0].way is not Way.SEARCH
 
 
-def test_the_longest_order_is_kept_only_if_it_is_cheap():
+def test_the_released_fields_of_a_counterexample_keep_their_types():
     checked = ModelHistory(Queue(), sequence(enqueue(5), enqueue(6), dequeue(6)))
     example = check(checked).violations[0].counterexample
-    assert (example.order, example.state, example.blocked[0].operation.number) == ((1, 2), "[5, 6]", 3)
-    data = json.loads(json.dumps(check(checked, budget=1).violations[0].counterexample.to_json()))
+    assert (example.order, example.state, example.blocked[0].operation.number) == ((), "(not computed)", 3)
+    data = json.loads(json.dumps(example.to_json()))
     assert (data["order"], data["steps"], data["blocked"]) == ([], [], data["anomaly"]["calls"][:1])
     assert data["anomaly"] == example.anomaly.to_json()
 
@@ -315,7 +303,7 @@ def test_the_report_opens_with_the_proof_and_keeps_markup_as_text(tmp_path):
     with page_or_skip(tmp_path / "profile") as page:
         page.size(1400, 900)
         page.open(tmp_path / "report.html")
-        assert 'Element "<img src=x>" was lost' in page.run("document.querySelector('section p').innerText")
+        assert 'Element "<img src=x>" was lost' in page.run("document.querySelector('section + section p').innerText")
         assert 'add("<img src=x>")' in page.run("document.querySelector('.evidence').innerText")
         assert 'without "<img src=x>"' in page.run("document.querySelector('.blocked').innerText")
         assert page.run("document.querySelectorAll('img, script, .placed').length") == 0

@@ -139,6 +139,8 @@ def compare(subject: Subject, seed: int) -> Verdict:
     longest = max(len(answered.intersection(order)) for order in orders)
     [found] = check(ModelHistory(subject.model, operations), orders=True).keys
     assert found.verdict is (Verdict.OK if longest == len(answered) else Verdict.ILLEGAL), seed
+    if found.counterexample and found.counterexample.anomaly:  # It takes the place of the longest order.
+        return found.verdict
     order = found.counterexample.order if found.counterexample else tuple(found.order)
     assert order in orders, seed
     assert len(answered.intersection(order)) == longest, seed

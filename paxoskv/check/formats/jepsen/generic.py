@@ -5,11 +5,11 @@ from typing import Any
 from paxoskv.check.formats.jepsen.calls import Recording
 from paxoskv.check.formats.jepsen.key_value import key_encoder
 from paxoskv.check.formats.jepsen.model_values import ValueConverter, apply_initial, find_notation, parse_initial
-from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
+from paxoskv.check.history import FAILED, OK, OUTCOMES, UNKNOWN
 from paxoskv.check.model.model import Model, ModelHistory, ModelOperation
 from paxoskv.check.model.notation import printing_in
 from paxoskv.check.model.tagging import is_same
-from paxoskv.check.models import BUILT_IN, Set
+from paxoskv.check.models import BUILT_IN, EMPTY_QUEUE, Set, TotalQueue
 
 
 def to_history(recording: Recording, model: Model[Any], format: str, initial: str | bytes | None) -> ModelHistory:
@@ -33,11 +33,16 @@ def _add_calls(history: ModelHistory, recording: Recording, converter: ValueConv
     for call in calls:
         takes_element = built_in and call.function in ("add", "remove", "enqueue")
         argument = call.written_value() if takes_element and call.argument is None else call.argument
-        is_checked = isinstance(model, Set) and isinstance(call.result, bool)
+        is_checked = isinstance(model, Set) and isinstance(call.result, int) and call.result in (0, 1)
         has_result = call.outcome == OK and call.result is not None
         if takes_element and has_result and not is_checked and not is_same(call.result, argument):
             history.ignored[f":{call.function} results that are not the element"] += 1
         result = call.result if call.outcome == OK else None
+        if isinstance(model, TotalQueue) and call.result in EMPTY_QUEUE:
+            if call.function == "drain":
+                result = None
+            elif call.function == "dequeue" and call.outcome == FAILED:
+                result = call.result
         try:
             ambiguities = converter.ambiguities
             values = converter.for_model(argument), converter.for_model(result)

@@ -32,7 +32,10 @@ _TRANSACTIONS: Final = (
 )
 _OTHER_WORKLOADS: Final = {
     **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex, or semaphore if it has tokens"),
-    **dict.fromkeys(("enqueue", "dequeue", "drain"), "a queue workload; use --model queue"),
+    **dict.fromkeys(
+        ("enqueue", "dequeue", "drain"),
+        "a queue workload; use --model queue, or total-queue if it may reorder and repeat",
+    ),
     "remove": "a set workload; use --model set",
     **dict.fromkeys(("send", "poll", "assign", "subscribe"), f"a Kafka workload, {_NO_MODEL}"),
     "transfer": "a bank workload; use --model bank",
