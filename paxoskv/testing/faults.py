@@ -11,8 +11,10 @@ changes a clock: all guarantees hold throughout.
 
 A lock without fencing fails only if its holder is cut off between a read and a write, while another worker is waiting.
 Random faults rarely hit that moment, and early ones separate the workers so that they never compete. With
-`isolate_clients`, some seeds therefore *lie in wait*: no request draws a fault until one of a holder's writes does.
-That write is held back, and its client is cut off.
+`isolate_clients`, some seeds therefore *lie in wait*: only a holder's write sets off a fault. That write is held back,
+and its client is cut off until its keys have expired. A fault at a harmless write separates the workers too, so most of
+these seeds pass over writes of low `Risk`. They also go on waiting during and after a fault, and count repeats for each
+client: workers that are cut off at the same place stay in step, and can still compete for a later lock.
 """
 
 import asyncio
@@ -28,7 +30,7 @@ from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.testing.holders import Holders, HolderWrite
+from paxoskv.testing.holders import Holders, HolderWrite, Risk
 from paxoskv.testing.sandbox import ApplicationLoop
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -56,8 +58,12 @@ _BRIEF_S: Final = 1.0
 _CALL_S: Final = 0.003
 _WORK_S: Final = 0.05
 _IDLE_S: Final = 10.0
-# The seeds that lie in wait, modulo 5. They test little if the application has no locks.
-_WAITING_SEEDS: Final = (0, 2)
+# The seeds that lie in wait, modulo 5, and the lowest risk that each aims at. They test little if there are no locks.
+_WAITING_SEEDS: Final = {0: Risk.MEDIUM, 2: Risk.HIGH, 4: Risk.LOW}
+# The chances of those seeds. A high one hits the first write that it aims at, and a low one reaches later writes.
+_WAITING_CHANCES: Final = (0.5, 1.0)
+# The number of a holder's keys that an event names. A lease may have thousands.
+_NAMED_KEYS_MAX: Final = 5
 
 
 class _Request(NamedTuple):
@@ -77,11 +83,13 @@ class RandomFaults(Nemesis):
         if not application.separates_clients:
             del self._weights["isolate_client"]
         self._dice = cluster.world.new_rng("faults")
-        self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0))
+        self._aim = _WAITING_SEEDS.get(cluster.world.scenario.seed % 5) if application.separates_clients else None
+        """The lowest risk of a write that sets off a fault, or None if the run does not lie in wait."""
+        self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0) if self._aim is None else _WAITING_CHANCES)
         """The chance that the first request from a place sets off a fault, while all of the total time is left."""
-        lies_in_wait = application.separates_clients and cluster.world.scenario.seed % 5 in _WAITING_SEEDS
-        self._holders = Holders() if lies_in_wait else None
-        """Set for as long as the run lies in wait."""
+        self._holders = Holders(fault_s_max=max(_ISOLATIONS_S))
+        self._delayed_keys: dict[str, bytes] = {}
+        """By the address of each holder that is cut off, the key of its delayed write."""
         self._left_s = _TOTAL_S_MAX
         self._repeats: Counter[object] = Counter()
         self._greeted: set[Transport] = set()
@@ -115,34 +123,44 @@ class RandomFaults(Nemesis):
         self.has_hit_call |= self._active > 0
         place = request.kind, self._application.take_call_site()
         now = self._world.scheduler.now
-        written = self._holders.record(connection.route[0], data, now) if self._holders and is_native else None
-        if now < self._ends_at[True]:  # Retries during a fault do not count as repeats.
-            return
-        self._sender = connection.route[0]
-        if self._holders is not None and written is None:
-            return
-        self._repeats[place] += 1
-        if self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
-            if written is None:
+        address, is_stopped = connection.route[0], now < self._ends_at[True]
+        if not is_stopped:
+            self._sender = address
+        if self._aim is not None:
+            write = self._holders.record(address, data, now) if is_native else None
+            if write and write.risk >= self._aim and self._may_delay(address, write.key):
+                self._repeats[place, address] += 1
+                if self._dice.random() < self._chance / self._repeats[place, address]:
+                    self._cut_off_holder(connection, write)
+        elif not is_stopped:  # Retries during a fault do not count as repeats.
+            self._repeats[place] += 1
+            if self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
                 self._draw()
-            else:
-                self._cut_off_holder(connection, written)
+
+    def _may_delay(self, address: str, key: bytes) -> bool:
+        """Spare a client that is already cut off, and a successor's write, which must overtake the delayed one."""
+        return address not in self._delayed_keys and key not in self._delayed_keys.values()
 
     def _cut_off_holder(self, connection: Transport, write: HolderWrite) -> None:
-        """Isolate the client that is sending a write, and stop lying in wait."""
-        self._holders = None
+        """Isolate the client that is sending a write, until a successor has had time to take over."""
+        assert self._loop is not None
         left_s = write.held_until - self._world.scheduler.now
         seconds = min(round(left_s + self._dice.choice(_SUCCESSOR_S), 1), max(_ISOLATIONS_S))
-        if isolation := self._start("isolate_client", 0.0, seconds):
-            held, written = key_text(write.held_key), key_text(write.key)
-            self._world.log("nemesis", f"delays a write of {written} by the holder of {held}, for {seconds} s")
-            # The isolation begins in the next batch of the nemesis. By then the write could have arrived.
-            held_back = contextlib.ExitStack()
-            held_back.enter_context(self._counted_in(self._network.blocked, [connection.route]))
-            # The client gives its connection up before a TTL of 10 s ends, but cannot take back what it has sent.
-            connection.is_relayed = True
-            held_back.callback(setattr, connection, "is_relayed", False)
-            isolation.add_done_callback(lambda _: held_back.close())
+        if not self._reserve_time(stops_calls=True, delay_s=0.0, seconds=seconds):
+            return
+        address = connection.route[0]
+        held = ", ".join([key_text(key) for key in reversed(write.held_keys[-_NAMED_KEYS_MAX:])])
+        self._world.log("nemesis", f"delays a write of {key_text(write.key)} by the holder of {held}, for {seconds} s")
+        # The isolation begins in the next batch of the nemesis. By then the write could have arrived.
+        held_back = contextlib.ExitStack()
+        held_back.enter_context(self._counted_in(self._network.blocked, [connection.route]))
+        # The client gives its connection up before a TTL of 10 s ends, but cannot take back what it has sent.
+        connection.is_relayed = True
+        held_back.callback(setattr, connection, "is_relayed", False)
+        self._delayed_keys[address] = write.key
+        held_back.callback(self._delayed_keys.pop, address)
+        isolation = self._loop.create_task(self._inject("isolate_client", 0.0, seconds, address=address))
+        isolation.add_done_callback(lambda _: held_back.close())
 
     def _unanswered(self) -> list[_Request]:
         latest = self._latest.items()
@@ -164,25 +182,32 @@ class RandomFaults(Nemesis):
             seconds = min(seconds, _BRIEF_S)
         self._start(kind, delay_s, seconds)
 
-    def _start(self, kind: str, delay_s: float, seconds: float) -> "asyncio.Task[None] | None":
+    def _start(self, kind: str, delay_s: float, seconds: float) -> None:
         """Start a fault, unless one of its group is under way or too little of the total time is left."""
         assert self._loop is not None
+        stops_calls = kind in _STOPPING
+        is_under_way = self._world.scheduler.now < self._ends_at[stops_calls]
+        if not is_under_way and self._reserve_time(stops_calls, delay_s, seconds):
+            self._loop.create_task(self._inject(kind, delay_s, seconds))
+
+    def _reserve_time(self, stops_calls: bool, delay_s: float, seconds: float) -> bool:
+        """Take a fault's time from the total, if enough is left. Time in which faults overlap counts once."""
         now = self._world.scheduler.now
         ends_at = now + delay_s + seconds
         added_s = max(0.0, ends_at - max(now, *self._ends_at.values()))
-        if now < self._ends_at[kind in _STOPPING] or added_s > self._left_s:
-            return None
-        self._ends_at[kind in _STOPPING] = ends_at
+        if added_s > self._left_s:
+            return False
+        self._ends_at[stops_calls] = max(ends_at, self._ends_at[stops_calls])
         self._left_s -= added_s
-        return self._loop.create_task(self._inject(kind, delay_s, seconds))
+        return True
 
-    async def _inject(self, kind: str, delay_s: float, seconds: float) -> None:
+    async def _inject(self, kind: str, delay_s: float, seconds: float, **options: str) -> None:
         await asyncio.sleep(delay_s)
         self._world.log("nemesis", f"begins {kind.replace('_', '-')}, for {seconds} s")
         self.has_hit_call |= bool(self._unanswered())
         self._active += 1
         ends_at = self._world.scheduler.now + seconds
-        await getattr(self, kind)(self._dice, seconds)
+        await getattr(self, kind)(self._dice, seconds, **options)
         await asyncio.sleep(ends_at - self._world.scheduler.now)  # Some methods return before their fault ends.
         self._active -= 1
 
@@ -198,10 +223,11 @@ class RandomFaults(Nemesis):
         servers = self._cluster.servers
         await self._crash(rng.sample(servers, rng.choice((len(servers) // 2 + 1, len(servers)))), False, seconds)
 
-    async def isolate_client(self, rng: random.Random, seconds: float) -> None:
-        """Cut the client that sent the latest request off from all nodes. The other clients go on."""
-        self._world.log("nemesis", f"picks the client at {self._sender}")
-        await self._separate([self._sender], [server.host.address for server in self._cluster.servers], seconds)
+    async def isolate_client(self, rng: random.Random, seconds: float, address: str = "") -> None:
+        """Cut a client off from all nodes, by default the one that sent the latest request. The others go on."""
+        address = address or self._sender
+        self._world.log("nemesis", f"picks the client at {address}")
+        await self._separate([address], [server.host.address for server in self._cluster.servers], seconds)
 
 
 def _first_request(data: bytes) -> _Request | None:
