@@ -60,8 +60,8 @@ _WORK_S: Final = 0.05
 _IDLE_S: Final = 10.0
 # The seeds that lie in wait, modulo 5, and the lowest risk that each aims at. They test little if there are no locks.
 _WAITING_SEEDS: Final = {0: Risk.MEDIUM, 2: Risk.HIGH, 4: Risk.LOW}
-# The chances of those seeds. A high one hits the first write that it aims at, and a low one reaches later writes.
-_WAITING_CHANCES: Final = (0.5, 1.0)
+# The chances of those seeds. A low one reaches later writes. Caches are common, so MEDIUM keeps the workers in step.
+_WAITING_CHANCES: Final = {Risk.HIGH: (0.5, 1.0), Risk.MEDIUM: (1.0,), Risk.LOW: (0.5, 1.0)}
 # The number of a holder's keys that an event names. A lease may have thousands.
 _NAMED_KEYS_MAX: Final = 5
 
@@ -85,7 +85,7 @@ class RandomFaults(Nemesis):
         self._dice = cluster.world.new_rng("faults")
         self._aim = _WAITING_SEEDS.get(cluster.world.scenario.seed % 5) if application.separates_clients else None
         """The lowest risk of a write that sets off a fault, or None if the run does not lie in wait."""
-        self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0) if self._aim is None else _WAITING_CHANCES)
+        self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0) if self._aim is None else _WAITING_CHANCES[self._aim])
         """The chance that the first request from a place sets off a fault, while all of the total time is left."""
         self._holders = Holders(fault_s_max=max(_ISOLATIONS_S))
         self._delayed_keys: dict[str, bytes] = {}
