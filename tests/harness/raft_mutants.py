@@ -227,6 +227,26 @@ RAFT = (
         "if False:",
     ),
     Mutant(
+        "the base is later than the records",
+        "L12",
+        _CHECKPOINTER + "next_slice",
+        "blobs = [(BASE_KEY, self._base_blob)]",
+        "fields, base = msgpack.unpackb(self._base_blob), self._machine.base()\n"
+        "        fields[:3] = base.index, base.term, base.sessions\n"
+        "        fields[5] = [entry.encoded for entry in self._log.after(base.index, sys.maxsize)]\n"
+        "        blobs = [(BASE_KEY, msgpack.packb(fields))]",
+    ),
+    Mutant(
+        "a chunk overwrites newer records",
+        "L12",
+        _FOLLOWER + "on_chunk",
+        "    # A delayed chunk",
+        "    for key, blob in zip(message.keys, message.records):\n"
+        "        if (record := self._machine.records.resident.get(key)) is not None:\n"
+        "            record.value, record.version, *_ = records.parse(blob)\n"
+        "    # A delayed chunk",
+    ),
+    Mutant(
         "a checkpoint forgets the entries after it",
         "5",
         _CHECKPOINTER + "begin",
@@ -287,8 +307,8 @@ RAFT = (
     ),
 )
 
-# Several hundred simulation runs do not detect these. In tests/raft, a transcript catches the first, schedules with
-# unbounded delays the second, and `test_purge` those about tombstones.
+# Several hundred simulation runs do not detect these. In tests/raft, a transcript catches the first, `test_reads`
+# the second, and `test_purge` those about tombstones.
 RAFT_RARE = (
     Mutant(
         "commit of an earlier term's entry by counting",
