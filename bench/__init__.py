@@ -1,1 +1,1 @@
-"""Micro-benchmarks: the cost of each layer in isolation. See README.md in this directory."""
+"""Benchmarks of single layers and of whole clusters. See README.md in this directory."""

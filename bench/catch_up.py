@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import signal
 import tempfile
 import time
@@ -85,9 +84,6 @@ def _bring_back(cluster: LocalCluster, keys: int) -> _Return:
 
 def measure(quick: bool) -> Figures:
     """Time the return until node 3 has every key and `health --without 1` approves."""
-    # The load prints more than a pipe holds. Without a buffer, Python loses the rest of a write that is interrupted,
-    # which happens shortly after a uvloop loop has closed.
-    os.environ.pop("PYTHONUNBUFFERED", None)
     keys, baseline_s = (10_000, 1.0) if quick else (150_000, 10.0)
     with _cluster_without_node_3(keys) as cluster:
         idle = _bring_back(cluster, keys)

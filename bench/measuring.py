@@ -13,6 +13,8 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from paxoskv.cli.streams import repair_standard_streams
+
 BATCHES: Final = (1, 16, 64, 256, 1000)
 """Batch sizes: the operations in one driver iteration or one frame."""
 
@@ -83,6 +85,7 @@ def command(doc: str, measure: Callable[..., Figures], present: Callable[[Figure
     @click.option("--quick", is_flag=True, help="Run one short round as a smoke test.")
     @click.option("--json", "path", type=click.Path(path_type=Path), help="Also write the results to this file.")
     def main(quick: bool, path: Path | None, **options: object) -> None:
+        repair_standard_streams()
         tune_collector()
         figures = measure(quick, **options)
         present(figures)

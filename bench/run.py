@@ -1,4 +1,4 @@
-"""Runs the micro-benchmarks, and compares them with an earlier commit or a saved run. See bench/README.md.
+"""Runs benchmarks, and compares them with an earlier commit or a saved run. See bench/README.md.
 
 \b
 Examples:

@@ -16,7 +16,7 @@ BROKEN_PIPE: Final = 141
 
 
 def repair_standard_streams() -> None:
-    """Fill any of file descriptors 0 to 2 that a supervisor has closed.
+    """Fill any of file descriptors 0 to 2 that a supervisor has closed, and make writes complete.
 
     Otherwise a socket would get that number, and libuv aborts when it closes one. The placeholders for standard input
     and output are opened in the wrong direction, so using them still fails.
@@ -32,9 +32,20 @@ def repair_standard_streams() -> None:
         sys.stdout = open(1, "w", encoding="utf-8", closefd=False)  # noqa: SIM115
     if sys.stderr is None:
         sys.stderr = open(2, "w", encoding="utf-8", closefd=False)  # noqa: SIM115
+    sys.stdout, sys.stderr = _with_whole_writes(sys.stdout), _with_whole_writes(sys.stderr)
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Values may contain characters that the terminal's encoding lacks.
         sys.stdout.reconfigure(errors="backslashreplace")
+
+
+def _with_whole_writes(stream: TextIO) -> TextIO:
+    """Replace an unbuffered stream, as PYTHONUNBUFFERED makes them, by one that is flushed after each line.
+
+    A signal ends a write to a full pipe early. Only a buffered stream then writes the rest; an unbuffered one drops it.
+    """
+    if not isinstance(getattr(stream, "buffer", None), io.FileIO):
+        return stream
+    return open(stream.fileno(), "w", buffering=1, encoding=stream.encoding, errors=stream.errors, closefd=False)
 
 
 def _mute(stream: TextIO) -> None:
@@ -91,11 +102,9 @@ def printing_result() -> Iterator[None]:
         raise SystemExit(IO_ERROR) from None
 
 
-def write_all(stream: BinaryIO, data: bytes) -> None:
-    """Write and flush. With PYTHONUNBUFFERED standard output is a raw file, whose writes may be partial."""
-    left = memoryview(data)
-    while left:
-        left = left[stream.write(left) :]
+def write_bytes(stream: BinaryIO, data: bytes) -> None:
+    """Write and flush."""
+    stream.write(data)
     stream.flush()
 
 

@@ -1,1 +1,1 @@
-"""Programs that run against a cluster: the launcher, load, benchmarks, fault injection, backups and animation."""
+"""Programs that run against a cluster: the launcher, load, benchmarks, fault injection and animation."""

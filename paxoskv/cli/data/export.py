@@ -17,7 +17,7 @@ from paxoskv.cli.data.keys import connection_options, describe_no_keys
 from paxoskv.cli.data.progress import ProgressLine, count_keys
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.params import FilePath
-from paxoskv.cli.streams import ignore_output_errors, printing_result, say, write_all
+from paxoskv.cli.streams import ignore_output_errors, printing_result, say, write_bytes
 from paxoskv.client.bulk import run_each
 from paxoskv.client.client import Client, connect
 from paxoskv.core.errors import PaxosKVError
@@ -102,16 +102,16 @@ async def _export(prefix: bytes, strips: bool, stream: BinaryIO, shows_progress:
                     lines = [_unfinished_line(key[skipped:], value, left_ms) for key, value, left_ms in records]
                     text = "}\n".join(["", *lines] if keys else lines)
                     keys += len(lines)
-                    write_all(stream, text.encode())
+                    write_bytes(stream, text.encode())
                     if shows_progress:
                         progress.show(f"exported {count_keys(keys)}")
         except PaxosKVError:
             if keys:
                 with ignore_output_errors():
-                    write_all(stream, b"\n")  # The error gets a line of its own.
+                    write_bytes(stream, b"\n")  # The error gets a line of its own.
             raise
         if keys:
-            write_all(stream, b"}\n")
+            write_bytes(stream, b"}\n")
     return keys
 
 

@@ -15,7 +15,7 @@ from paxoskv import sync
 from paxoskv.cli import ABSENT_OR_CONFLICT, Seconds, json_option
 from paxoskv.cli.data.delete_prefix import delete_prefix
 from paxoskv.cli.params import ListOption, expand_home
-from paxoskv.cli.streams import printing_result, warn, write_all
+from paxoskv.cli.streams import printing_result, warn, write_bytes
 from paxoskv.cli.suggestions import find_advice, find_names
 from paxoskv.client.blocking.client import BlockingClient
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
@@ -174,7 +174,7 @@ def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str,
     elif value is not None:
         if sys.stdout.isatty() and not value.endswith(b"\n"):
             value += b"\n"
-        write_all(sys.stdout.buffer, value)
+        write_bytes(sys.stdout.buffer, value)
 
 
 def _exit_absent(name: bytes, options: dict[str, Any]) -> None:

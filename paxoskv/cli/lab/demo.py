@@ -19,6 +19,7 @@ from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.tools.local import demo as demonstration
 from paxoskv.tools.local import launcher
+from paxoskv.tools.local.disks import flush_pending_writes
 
 _SENTENCES_MAX = 10
 _OUT = "paxoskv-demo"
@@ -114,6 +115,7 @@ def demo(
         cluster = launcher.LocalCluster(
             launcher.prepare(place, nodes, base_port or launcher.free_base_port(nodes), mode)
         )
+        flush_pending_writes(say)
         say(f"starting {nodes} nodes in {place}")
         cluster.start_all()
         try:

@@ -18,6 +18,7 @@ from paxoskv.tools.compare.results import Point, Results
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
 from paxoskv.tools.compare.system import System
 from paxoskv.tools.compare.tables import count_of
+from paxoskv.tools.local.disks import flush_pending_writes
 
 # These end one trial, and the run continues.
 _TRIAL_ERRORS: Final = (Missing, LoadFailed, OSError, subprocess.SubprocessError, ValueError)
@@ -122,6 +123,7 @@ def new_results(plan: Plan, show: Callable[[str], None] = lambda _: None) -> Res
         "workload": dataclasses.asdict(plan.workload),
     }
     plan.folder.mkdir(parents=True, exist_ok=True)
+    flush_pending_writes(show)
     described = machine.describe(plan.folder)
     if interference.is_busy(share := described["other_cpu_share"]):
         show(f"warning: the machine is busy: other programs use {share:.0%} of the CPU, which distorts the results")
@@ -132,6 +134,7 @@ def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callabl
     """Add the plan's missing trials to `results`, calling `save` between them. They stay valid after an interrupt."""
     wanted = [each for each in plan.systems if plan.exhaustive or plan.parts or each.scenarios != frozenset()]
     plan = dataclasses.replace(plan, systems=[each for each in wanted if _install(plan, results, each, show)])
+    flush_pending_writes(show)  # Other systems may have just been installed.
     steps = schedule(plan, results)
     minutes = sum(_expected_s(plan, results, step) for step in steps) / 60
     # The estimate is for whole trials.

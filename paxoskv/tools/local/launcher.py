@@ -23,6 +23,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.cluster.quorum import blocking_size
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
+from paxoskv.core.limits import ELECTION_S_DEFAULT
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
@@ -188,7 +189,7 @@ def check_settings(
         )
     if election_s is not None and found.mode != "raft":
         raise ConfigurationError(config.PAXOS_HAS_NO_ELECTIONS)
-    if election_s is not None and not math.isclose(election_s, found.election_s or 0):
+    if election_s is not None and not math.isclose(election_s, found.election_s or ELECTION_S_DEFAULT):
         present = (
             f"an election timeout of {found.election_s * 1000:g} ms" if found.election_s else "the default timeout"
         )

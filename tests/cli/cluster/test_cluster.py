@@ -375,3 +375,10 @@ def test_the_election_timeout_is_written_to_a_new_raft_cluster_and_must_match_la
         assert prepare(tmp_path, None, None, None, election_s=given).election_s == pytest.approx(0.07)
     with pytest.raises(ConfigurationError, match=r'of 70 ms.*change the setting to election_timeout = "400ms"'):
         prepare(tmp_path, None, None, None, election_s=0.4)
+
+
+def test_a_cluster_with_the_default_election_timeout_accepts_that_value(tmp_path):
+    created = prepare(tmp_path, None, None, "raft")
+    assert prepare(tmp_path, None, None, None, election_s=0.4) == created
+    with pytest.raises(ConfigurationError, match="with the default timeout"):
+        prepare(tmp_path, None, None, None, election_s=0.3)

@@ -343,6 +343,19 @@ def test_a_broken_pipe_is_not_reported_as_an_absent_key(environment: dict[str, s
     assert process.returncode == 141
 
 
+@pytest.mark.parametrize("arguments", [["get", "long"], ["get", "long", "--json"], ["scan", "long"]], ids=" ".join)
+def test_unbuffered_output_is_whole_although_a_signal_interrupts_it(environment, arguments):
+    program("put", "long", "-", env=environment, stdin=b"x" * 1_000_000)
+    variables = environment | {"PYTHONUNBUFFERED": "1"}
+    with started([*PROGRAM, *arguments], text=False, env=variables, stdout=subprocess.PIPE) as process:
+        begun = process.stdout.read(100)  # The rest does not fit into the pipe, so the command is inside its write.
+        process.send_signal(signal.SIGSTOP)
+        os.waitpid(process.pid, os.WUNTRACED)
+        process.send_signal(signal.SIGCONT)
+        assert b"x" * 1_000_000 in begun + process.stdout.read()
+        assert process.wait() == 0
+
+
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize(
     "arguments", [["put", "k", "v"], ["get", "k"], ["swap", "k", "v"], ["get", "k", "--json"], ["scan"]], ids=" ".join
