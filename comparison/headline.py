@@ -19,6 +19,7 @@ from paxoskv.tools.compare.tables import Cell, count_of, format_number
 README: Final = "README.md"
 BENCHMARKS: Final = "docs/benchmarks.md"
 _RAW_RESULTS: Final = Path("../comparison/results/results.json")
+_OUTCOME_WORDS: Final = {"wins": "ahead of", "ties": "level with", "loses": "behind", "undecided": "undecided against"}
 _LEADER_ONLY: Final = "\N{DAGGER}"
 
 
@@ -46,7 +47,7 @@ def write(results: Results, repository: Path) -> None:
 def blocks(results: Results) -> dict[str, dict[str, str]]:
     """Return the generated text, by page and marker."""
     return {
-        README: {"conclusion": _conclusion(results)},
+        README: {"overview": _overview(results)},
         BENCHMARKS: {
             "conclusion": _conclusion(results),
             "timeouts": _timeouts(results),
@@ -60,6 +61,28 @@ def blocks(results: Results) -> dict[str, dict[str, str]]:
             "fault-list": _describe_faults(),
         },
     }
+
+
+def _overview(results: Results) -> str:
+    """Return a table that needs no key: each figure has its unit, and the outcomes are words."""
+    rows, rounds = [], []
+    for row in published.OVERVIEW:
+        if line := row.line(results):
+            unit = " ms" if row.figure.better == "lower" else ""
+            medians = [line.main.paxos, *[each and each.rival for each in line.against]]
+            cells = ["not measured" if each is None else format_number(each) + unit for each in medians]
+            rows.append([row.figure.title, _describe_outcomes(line), *cells])
+            rounds += [each.rounds for each in line.against if each]
+    table = report.table(["", "Verdict for Paxos mode", "Paxos mode", "Raft mode", "etcd"], rows, text_columns=2)
+    return _captioned(results, table, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms under faults")
+
+
+def _describe_outcomes(line: Line) -> str:
+    rivals = zip(("Raft mode", "etcd"), line.against, strict=True)
+    words = {rival: _OUTCOME_WORDS[each.outcome] for rival, each in rivals if each}
+    if words.get("etcd") == words["Raft mode"]:
+        return f"{words['etcd']} both"
+    return ", ".join([f"{word} {rival}" for rival, word in words.items()])
 
 
 def _conclusion(results: Results) -> str:
@@ -252,7 +275,8 @@ def _describe_run(results: Results) -> str:
     problems = [re.sub(r"\{.*\} / ", "", each) for each in content.problems(results)]
     caveats = [*content.warnings(results), *problems, *_describe_past_failures(results)]
     caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
-    run = f"{content.describe_run(results, names_build=False)}\n{report.provenance(results, _RAW_RESULTS)}"
+    source = f"The [raw results]({_RAW_RESULTS}) have every trial, and the commit that was measured."
+    run = f"{content.describe_run(results, names_build=False)} {source}"
     parts = [*[f"> {' '.join(each.split())}" for each in caveats], run, _describe_spread(results), verdict.RULE]
     return "\n\n".join(filter(None, parts))
 

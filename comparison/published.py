@@ -103,6 +103,17 @@ CONCLUSION: Final = (
     _ONE_KEY,
     _EXPIRE.titled("Small changes to large values: calls/s"),
 )
+_UNCACHED: Final = Row(Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}))
+OVERVIEW: Final = (
+    CONCLUSION[0].titled("Pause in writes when a node freezes"),
+    CONCLUSION[1].titled("Write latency (p99) when one node is throttled"),
+    OVERWRITES.titled("Overwrites per second"),
+    _READS.titled("Reads per second"),
+    _TRANSACTIONS.titled("Two-key transactions per second"),
+    _UNCACHED.titled("Overwrites per second if the keys exceed the cache"),
+    _EXPIRE.titled("TTL changes per second on 256 KiB values"),
+)
+"""The README's table. It repeats rows of `CONCLUSION` and `SPEED`, including the losses."""
 SPEED: Final = (
     OVERWRITES,
     _throughput("Inserts/s", processes.INSERTS),
@@ -110,7 +121,7 @@ SPEED: Final = (
     _TRANSACTIONS,
     Row(Figure("Transactions/s on ten hot keys", "transfer", {"op": "rmw", "accounts": 10})),
     _ONE_KEY.titled("Puts/s of one key through all nodes"),
-    Row(Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE})),
+    _UNCACHED,
     Row(Figure("Uncached reads/s", "workloads", {"workload": workloads.UNCACHED_READS})),
     _EXPIRE,
     _SLOW_LINKS,

@@ -142,15 +142,16 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
     for row in published.ROWS:
         assert all(len(row.figure.by_round(results, [system])) >= row.rounds for system in row.systems), row
     readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
-    for text in pages:
-        assert "| **wins** | A node freezes: outage, ms | 30 | 150 | 120 | 5.00 | 4.00 |" in text
-        assert "|  | All nodes write one key: writes/s | 50 | 200 | 80 | 0.25 | 0.62 |" in text
-        assert "reads/s | 200 | 200 | 100 | 1.00 | 2.00, wins |" in text, "etcd has its better routing"
+    assert "when a node freezes | ahead of both | 30 ms | 150 ms | 120 ms |" in readme
+    assert "| Reads per second | level with Raft mode, ahead of etcd | 200 | 200 | 100 |" in readme
+    assert "| **wins** | A node freezes: outage, ms | 30 | 150 | 120 | 5.00 | 4.00 |" in benchmarks
+    assert "|  | All nodes write one key: writes/s | 50 | 200 | 80 | 0.25 | 0.62 |" in benchmarks
+    assert "reads/s | 200 | 200 | 100 | 1.00 | 2.00, wins |" in benchmarks, "etcd has its better routing"
     assert "| Reads/s | 200 | 150 | 200 | 100\N{DAGGER} | 1.00, ties | 2.00, wins |" in benchmarks
     assert "| etcd, 100 ms | 120 | 25% fail; 5 elections |" in benchmarks, "failed calls leave no p99"
     assert "| Vanished | 30 (30) | 500 (500) | 150 (150) | 500 (500) | 25% fail |" in benchmarks
     assert "> The machine was busy" in benchmarks
-    assert "which Raft mode has too |  | 200 | 100 |  | Raft mode: 2.00 |" in readme
+    assert "which Raft mode has too |  | 200 | 100 |  | Raft mode: 2.00 |" in benchmarks
     for name in ("freeze", "timeouts", "faults"):
         assert "Raft mode" in "".join(ElementTree.parse(checkout / charts.FOLDER / f"{name}.svg").getroot().itertext())
     run([], "--render")
