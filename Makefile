@@ -87,7 +87,7 @@ help:
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
 	@echo "make soak          run a cluster under load and faults for 30 minutes; report memory, descriptors and disk"
 	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"
-	@echo "make bench         run the micro-benchmarks; AGAINST=COMMIT compares with that commit"
+	@echo "make bench         run the benchmarks of single layers; AGAINST=COMMIT compares with that commit"
 	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
 	@echo "make wheel         build the wheel for deployments into $(DIST)/, with the hot modules compiled; needs a C compiler"
 	@echo "make compiled      install that wheel into $(COMPILED_VENV)"

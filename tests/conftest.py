@@ -57,6 +57,14 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _skip_machine_wide_syncs() -> Iterator[None]:
+    """A benchmark that runs in this process would otherwise wait for the files of all other tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("os.sync", lambda: None)
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _check_gc_enabled() -> Iterator[None]:
     """Fail a test that leaves the garbage collector off, which would leak memory and hide ResourceWarnings."""

@@ -253,5 +253,5 @@ def _checked(operands: Operands) -> Operands:
     if not operations.is_well_formed(
         kind, argument, condition, expiry if lifetime_ms is None else operations.EXPIRY_MAX
     ):
-        raise BadRequest(answers.MALFORMED[kind])
+        raise BadRequest(answers.MALFORMED.get(kind, f"invalid arguments for {operations.KIND_NAMES[kind]}"))
     return operands

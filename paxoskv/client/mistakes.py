@@ -49,11 +49,17 @@ class _NeedsAsyncWith(TypeError, AttributeError):
 
 
 class _MissingMethod:
-    """Explains its own absence when it is looked up."""
+    """Explains its own absence when it is looked up on an instance, or called through the class.
 
-    def __get__(self, instance: object, owner: type) -> NoReturn:
+    `dir` of a class lists it in any case, so reading it there must not raise.
+    """
+
+    def __get__(self, instance: object, owner: type) -> Self:
+        return self if instance is None else self(instance)
+
+    def __call__(self, instance: object) -> NoReturn:
         raise _NeedsAsyncWith(
-            f"this {owner.__name__} is for asyncio: use `async with`, or get a blocking client from "
+            f"this {type(instance).__name__} is for asyncio: use `async with`, or get a blocking client from "
             "`paxoskv.sync.connect()`"
         )
 
@@ -70,6 +76,10 @@ class AsyncOnly:
             __exit__ = _MissingMethod()
         else:
             __enter__ = _MissingMethod()
+
+    def __dir__(self) -> list[str]:
+        """List only attributes that can be read."""
+        return [name for name in super().__dir__() if name not in ("__enter__", "__exit__")]
 
 
 class Unpicklable:

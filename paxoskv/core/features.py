@@ -17,7 +17,7 @@ WATCH: Final = "watch"
 WRITE_DIGESTS: Final = "write-digests"
 
 BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
-"""The features of the oldest release that can be a peer."""
+"""The features of every release that has features. A new node may enable them before it has met its peers."""
 ALL: Final = (
     *BASELINE,
     GROUPED_RESENDS,
@@ -32,6 +32,11 @@ ALL: Final = (
 """The features that turn on by themselves."""
 ON_DEMAND: Final = (SCRIPT_RIGHTS,)
 """These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""
+
+OLDEST_PEER_RELEASE: Final = "0.5.0"
+"""A rolling upgrade starts from the previous release, so a node refuses peers that are older than this."""
+OLDEST_PEER_FEATURE: Final = REPLICA_CHECKSUMS
+"""A feature that this oldest release has introduced. Handshakes list features, and not releases."""
 
 LOGIN: Final = "login"
 """Enabled before the first user is added. It is not a capability: every release with USERS supports it."""

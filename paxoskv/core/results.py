@@ -1,5 +1,7 @@
 """Results of operations. They are Structs because a NamedTuple takes eight times as long to create."""
 
+from typing import Any, Protocol
+
 from msgspec import Struct
 
 
@@ -26,3 +28,13 @@ class Evaluation(Struct, frozen=True, gc=False):
     effect: bool
     value: bytes | None
     expires_at: int
+
+
+class ReplyTarget(Protocol):
+    """Receives the results of operations. It is usually a client's connection."""
+
+    def completed(self, reply: Any, result: Result, /) -> bool:
+        """Take a result with its operation's `reply`. Return True to have `flush` called after the iteration's last."""
+
+    def flush(self) -> None:
+        """Write the buffered replies."""

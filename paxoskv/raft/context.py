@@ -8,7 +8,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum, majority
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Event
-from paxoskv.core.limits import Capacity, Flow
+from paxoskv.core.limits import ELECTION_S_DEFAULT, Capacity, Flow
 from paxoskv.raft.messages import Message
 
 _BACKOFF_MAX: Final = 4
@@ -19,7 +19,7 @@ class Timing:
     """Timeouts in seconds. They affect only liveness, unless lease reads are enabled."""
 
     heartbeat_s: float = 0.050
-    election_s: float = 0.400
+    election_s: float = ELECTION_S_DEFAULT
     """Election timeout. A follower campaigns after one to two timeouts of silence, and a leader steps down after one
     without a majority. A node refuses votes for this long after hearing from a leader (9.6, 4.2.3)."""
     resend_s: float = 0.500

@@ -30,7 +30,7 @@ ENTRY_OPERATIONS_MAX: Final = 2**POSITION_BITS - 1
 # Shared, because creating a Packer costs half as much as packing a small batch.
 _PACKER: Final = msgpack.Packer()
 # Includes GET, which goes through the log when it finds an expired value.
-_KINDS: Final = bytes([*range(operations.TRANSACTION), operations.GUARD])
+_KINDS: Final = bytes([kind for kind, row in operations.KINDS.items() if row.places & operations.IN_ENGINE])
 _BYTES: Final = frozenset((bytes,))
 
 

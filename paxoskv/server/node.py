@@ -75,7 +75,7 @@ class Node:
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
         self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers, self)
-        self.users = UserStore(context, storage, self.cluster, self.peers, self.dispatcher)
+        self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         user_calls = UserCalls(context, self.dispatcher, self.users)
         user_calls.register()
         self.watches = Watches(context, self.driver, self.dispatcher)
@@ -146,9 +146,9 @@ class Node:
             link.send(messages)
 
     def send_notes(self, target: int, notes: Notes) -> None:
-        """Send a message of the transaction layer, unless the peer could not decode it."""
+        """Send a message of the transaction layer."""
         link = self.peers.links.get(target)
-        if link is not None and features.TRANSACTIONS in link.capabilities:
+        if link is not None:
             link.send_if_writable(framing.pack(notes))
 
     def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:

@@ -1,11 +1,11 @@
 """Checksums of the frames between nodes. TCP's own checksum is weak, and every proxy on the way computes it anew.
 
     Sealed    length | [*fields, seal]                The first frame in each direction: a handshake or a refusal
-    Checked   length | CRC-32 | length | body         Every later frame, if both handshakes list `CHECKSUMS`
+    Checked   length | CRC-32 | length | body         Every later frame
 
-A first frame must be readable by releases up to 0.4.0, which ignore the extra field. The seal is a fixed mark and the
-CRC-32 of the bytes before it. Either half shows that the frame was sealed, so damage to one cannot make the frame pass
-as that of an earlier release. With a damaged length, it is not valid msgpack, or the handshake times out.
+Releases up to 0.4.0 have no checksums. They ignore the extra field, so they can read why they are refused. The seal is
+a fixed mark and the CRC-32 of the bytes before it. Either half shows that the frame was sealed, so damage to one cannot
+make the frame pass as such a release's. With a damaged length, it is not valid msgpack, or the handshake times out.
 
 A checked frame wraps a plain one, and so states its length twice. The two are compared as soon as they arrive, because
 a length that has grown would otherwise keep the reader waiting for bytes that were never sent.

@@ -98,7 +98,7 @@ class Request(Fields):
     """One operation. `id` is the client's, and unique while it is in flight."""
 
     id: Annotated[int, Meta(ge=0, le=ID_MAX)]
-    kind: Annotated[int, Meta(ge=0, le=operations.TRANSACTION)]
+    kind: Annotated[int, Meta(ge=0, lt=len(operations.KINDS))]
     key: bytes
     argument: Argument
     condition: Condition
@@ -277,11 +277,11 @@ def _checksum(cluster: str, mode: str, start: bytes, end: bytes | None, followin
 _CHECKSUM_BYTES: Final = 8
 # Argument types of the common requests, which need no further checks without a condition or expiry.
 _PLAIN_ARGUMENTS: Final = {
-    operations.GET: type(None),
-    operations.PUT: bytes,
-    operations.DELETE: type(None),
-    operations.TRANSACTION: bytes,
+    kind: row.argument
+    for kind, row in operations.KINDS.items()
+    if row.places & operations.FROM_CLIENT and row.accepts is None and not row.needs_expiry
 }
+"""The kinds for which, without a condition and an expiry, the argument's type is all that needs a check."""
 
 
 def parse_requests(body: bytes) -> list[Request]:
@@ -302,7 +302,9 @@ def parse_requests(body: bytes) -> list[Request]:
             and type(request.argument) is _PLAIN_ARGUMENTS.get(request.kind)
         ):
             continue
-        if not operations.is_well_formed(request.kind, request.argument, request.condition, expiry):
+        if not operations.is_well_formed(
+            request.kind, request.argument, request.condition, expiry, operations.FROM_CLIENT
+        ):
             raise ProtocolError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[request.kind]}")
     return requests
 

@@ -37,7 +37,7 @@ class ClockReport(Extensible, frozen=True):
     monotonic_ms: Annotated[int, Meta(lt=2**62)]
     """Bounded, because the recipient adds to it and must be able to encode the sum."""
     cluster_ms: Time | None
-    """The sender's lower bound, if it knows the time. In release 0.2.0, its only time."""
+    """The sender's lower bound, if it knows the time."""
     echo: Echo | None
     estimate: Estimate | None = None
-    """Absent while the sender sets its steady clock. Release 0.2.0 neither sends nor reads it."""
+    """Absent while the sender sets its steady clock."""

@@ -23,7 +23,7 @@ from paxoskv.wire import checksums, framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.lock_queue import Ask, Place
-from paxoskv.wire.peer_refusal import Incompatible, Refusal
+from paxoskv.wire.peer_refusal import OLD_RELEASE, RUNS_OLD_RELEASE, Incompatible, Refusal
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 from paxoskv.wire.vitals import Vitals
 
@@ -33,7 +33,7 @@ VERSIONS: Final = VersionRange(10, 10)
 CAPABILITIES: tuple[str, ...] = (*features.ALL, *features.ON_DEMAND)
 """The optional cluster features that this release supports; see `server.membership.cluster_state`."""
 RECEIPTS: Final = "receipts"
-"""The capability of a node that sends and understands `Receipt` and `Padding`."""
+"""The capability of a node that sends and understands `Receipt` and `Padding`. Release 0.5.0 checks for it."""
 
 PEER_HELLO: Final = 16
 FRAME: Final = 17
@@ -50,7 +50,6 @@ STARTS_MAX: Final = 32
 _HEADER_BYTES: Final = 128
 _REASON_CHARACTERS_MAX: Final = 500
 _NOT_A_PEER: Final = "expected a peer's HELLO"
-_UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.md in the paxoskv source)"
 
 _Name = Annotated[str, Meta(max_length=64)]
 _NodeId = Annotated[int, Meta(gt=0, lt=256)]
@@ -62,7 +61,7 @@ class Refused(Incompatible):
     """The peer closed the connection with GOODBYE. The message is the peer's reason."""
 
     witness: "PeerHello | None" = None
-    """The peer's handshake, if it has refused this node's disk. Releases up to 0.3.0 do not send it."""
+    """The peer's handshake, if it has refused this node's disk."""
 
 
 class WrongDisk(Refused):
@@ -71,6 +70,10 @@ class WrongDisk(Refused):
 
 class IdTaken(WrongDisk):
     """A node's id belongs to another data directory."""
+
+
+class TooOld(Incompatible):
+    """A node's release is older than `features.OLDEST_PEER_RELEASE`."""
 
 
 class PredecessorRuns(ProtocolError):
@@ -139,7 +142,7 @@ class Sighting(Extensible, frozen=True):
     has_displaced: bool = False
     """The previously accepted process was still running after this one had taken its place."""
     copy_incarnation: Number = 0
-    """The first incarnation of an outdated copy that was refused since, or 0."""
+    """The first incarnation of an outdated copy that was refused since, or 0. Only releases up to 0.5.0 set it."""
     is_running: bool = False
     """The process is still connected. This and the next three fields are not stored."""
     voter: Number = 0
@@ -227,15 +230,15 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     id_vote: tuple[_Ballot, _Ballot, Token]
     """A `core.cluster.id_agreement.Vote`."""
     features: Capabilities
-    pinned: bool = False
-    progress: tuple[Number, bool, Number, Annotated[float, Meta(ge=0, le=1)], bool] = (0, True, 0, 1.0, False)
+    pinned: bool
+    progress: tuple[Number, bool, Number, Annotated[float, Meta(ge=0, le=1)], bool]
     """A `core.cluster.reconfiguration.MoveProgress`."""
-    cluster_map: bytes = b""
+    cluster_map: bytes
     """The sender's map, if the recipient is no longer in it."""
-    vitals: Vitals = msgspec.field(default_factory=Vitals)
-    reserved_keys: tuple[bytes, ...] = ()
-    """Ignored. Release e889a799 sends it, and expects the next field at the position after it."""
-    clock: ClockReport | None = None
+    vitals: Vitals
+    unused: tuple[bytes, ...]
+    """Always empty. It keeps the next field at the position where released nodes expect it."""
+    clock: ClockReport
 
 
 class Receipt(Extensible, frozen=True):
@@ -278,7 +281,7 @@ def _parse_goodbye(body: tuple[Any, ...]) -> ProtocolError:
     if reason == checksums.MISMATCH:
         return ProtocolError(reason)  # The peer has nothing against this node.
     if reason.startswith("the peer speaks version"):
-        reason = f"{reason}; {_UPGRADE}"  # Nodes without negotiation name no remedy.
+        return TooOld(f"the peer {RUNS_OLD_RELEASE}", OLD_RELEASE)  # The refusal of a node without negotiation.
     refused = IdTaken(reason) if body[2:3] == (True,) else Refused(reason)
     if len(body) > 3 and body[3] is not None:
         refused.witness = validate(body[3], PeerHello, "peer GOODBYE")
@@ -296,9 +299,17 @@ def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
     offer = validate(body[1:3], _VersionOffer, "peer HELLO")
     offered = VersionRange(offer.oldest if isinstance(offer.oldest, int) else offer.newest, offer.newest)
     version = VERSIONS.highest_common(offered)
+    if offered.newest < VERSIONS.oldest:
+        raise TooOld(f"a peer {RUNS_OLD_RELEASE}", OLD_RELEASE)
     if version is None:
-        raise ProtocolError(f"no common version of the peer protocol ({offered} and {VERSIONS}); {_UPGRADE}")
+        raise ProtocolError(f"no common version of the peer protocol ({offered} and {VERSIONS}); upgrade this node")
     return version, validate(body[3:], PeerHello, "peer HELLO")
+
+
+def check_release(hello: PeerHello) -> None:
+    """Raise TooOld unless the sender's release can be a peer."""
+    if features.OLDEST_PEER_FEATURE not in hello.capabilities:
+        raise TooOld(f"node {hello.node} {RUNS_OLD_RELEASE}", OLD_RELEASE, hello.node)
 
 
 def pack_receipt(received_bytes: int) -> bytes:

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 from paxoskv.core.errors import ProtocolError
+from paxoskv.core.features import OLDEST_PEER_RELEASE
 from paxoskv.wire.handshake import Extensible, Token
 
 REFUSAL_KINDS: Final = "refusal-kinds"
@@ -27,6 +28,13 @@ NOT_ADMITTED: Final = "not-admitted"
 OTHER_CLUSTER: Final = "other-cluster"
 OTHER_SETTINGS: Final = "other-settings"
 DISAGREEMENTS: Final = (OTHER_CLUSTER, OTHER_SETTINGS)
+
+RUNS_OLD_RELEASE: Final = (
+    f"runs a release before {OLDEST_PEER_RELEASE}, which cannot work with this one; upgrade all nodes to "
+    f"{OLDEST_PEER_RELEASE} first, or stop all nodes and then upgrade them together "
+    "(docs/guides/upgrade.md in the paxoskv source)"
+)
+"""The reason for refusing a node or a cluster that is too old, without its subject."""
 
 
 class Refusal(Extensible, frozen=True):

@@ -69,8 +69,8 @@ class Vitals(Condition):
     p99_ms: float | None = None
     stop_ticket: int = 0
     """Its place among the nodes that are about to stop, or 0. See `server.lifecycle.stop_gate`."""
-    stop_clock: int | None = None
-    """The highest stop ticket that it has heard of."""
+    stop_clock: int | None = 0
+    """The highest stop ticket that it has heard of. A node of 0.5.0 reports None for its older peers."""
 
     def advance_stop_clock(self, peers: Iterable["Vitals"]) -> None:
         """Raise the stop clock to those in the peers' heartbeats."""

@@ -10,9 +10,7 @@ import sys
 from dataclasses import replace
 
 import pytest
-from compat.clusters import new_cluster, wait_until_connected
 from compat.release import (
-    THIRD,
     export_release,  # noqa: F401
 )
 from harness.backups import read_backup, run
@@ -154,21 +152,6 @@ def test_a_marked_directory_supplies_only_the_slots_that_no_other_has(tmp_path):
     from_marked = {key for key in KEYS if any(first <= key_slot(key) <= last for first, last in used)}
     assert saved == dict.fromkeys(KEYS, b"v")
     assert from_marked == set(KEYS) - set(only_intact) != set()
-
-
-@pytest.mark.parametrize("mode", ["paxos", "raft"])
-def test_a_node_of_an_earlier_release_exposes_restored_ones(tmp_path, export_release, mode):  # noqa: F811
-    cluster = new_cluster(tmp_path, mode)
-    with export_release(THIRD).running(cluster):
-        for node in (2, 3):
-            assert cluster.stop(node) == 0
-            cluster.start(node)
-            cluster.wait_ready(node)
-        wait_until_connected(cluster)
-        write_after_images(cluster, 2, 3)
-        restore_images(cluster, 2, 3)
-        assert [cluster.nodes[node].wait(EXIT_S) for node in (2, 3)] == [3, 3]
-        assert "according to node 1" in lost_votes.read(cluster.config.node(2).data)
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])

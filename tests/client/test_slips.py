@@ -71,7 +71,8 @@ async def test_a_plain_with_on_an_asyncio_object_names_both_remedies():
     view = kv.view("v/")
     for each in (kv, kv.lock("l"), kv.semaphore("s", 2), kv.lease(), kv.watch("w"), view.lease(), view.watch("w")):
         assert not isinstance(each, contextlib.AbstractContextManager), "a library would choose the plain `with`"
-        assert not any(hasattr(holder, name) for holder in (each, type(each)) for name in ("__enter__", "__exit__"))
+        assert not any(hasattr(each, name) for name in ("__enter__", "__exit__"))
+        assert [name for holder in (each, type(each)) for name in dir(holder) if not hasattr(holder, name)] == []
         with pytest.raises(TypeError, match=r"`async with`.*`paxoskv\.sync\.connect"), each:
             pass
     await kv.close()

@@ -19,7 +19,7 @@ import pytest
 from paxoskv.tools.local.launcher import LocalCluster
 
 FIRST = "2b23b98"
-"""Version 0.1.0, which cannot peer with later ones."""
+"""Version 0.1.0."""
 SECOND = "e889a799"
 """Also version 0.1.0. It has no transactions."""
 THIRD = "a4344804"
@@ -29,8 +29,8 @@ FOURTH = "48a5a3c1"
 FIFTH = "88b8b88a"
 """Version 0.4.0."""
 SIXTH = "f28f7cd0"
-"""Version 0.5.0."""
-COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
+"""Version 0.5.0, the only one whose nodes can be peers of current ones."""
+COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")
 MODES = ("paxos", "raft")
@@ -40,6 +40,7 @@ SCENARIOS = {
     THIRD: [*itertools.product(MODES, ("locked", "moving"))],
     FOURTH: [*itertools.product(MODES, ("locked", "moving"))],
     FIFTH: [*itertools.product(MODES, ("locked", "moving"))],
+    SIXTH: [*itertools.product(MODES, ("locked", "moving"))],
 }
 """By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 

@@ -1,6 +1,5 @@
 """Backups and restores between the current version and the releases, and the ways back in docs/guides/upgrade.md."""
 
-import asyncio
 import shutil
 import subprocess
 import sys
@@ -12,11 +11,9 @@ from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, THIRD, unpack_data
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SIXTH, THIRD, unpack_data
 from paxoskv.backup.file import Users
-from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
-from paxoskv.wire import backup as wire
 
 
 def write_keys(cluster):
@@ -48,7 +45,7 @@ def check_round_trip(cluster, path, run_command):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, SIXTH])
 def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
     with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
 
@@ -59,9 +56,7 @@ def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize(
-    ("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), (THIRD, (1,)), (FOURTH, (1,)), (FIFTH, (1,))]
-)
+@pytest.mark.parametrize(("commit", "upgraded"), [(SECOND, ()), (THIRD, ()), (FOURTH, ()), (FIFTH, ()), (SIXTH, (1,))])
 def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, tmp_path):
     with release.running(LocalCluster(prepare(tmp_path / "cluster", 3, free_base_port(3), mode))) as cluster:
         for node in upgraded:
@@ -102,28 +97,14 @@ def upgrade(cluster):
         cluster.wait_ready(node)
 
 
-async def send(cluster, name, request, node=None):
-    async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
-        return await call(kv, name, request, int, node=node)
-
-
 @pytest.mark.parametrize("commit", [THIRD, FOURTH])
-def test_a_release_ignores_the_users_of_a_file_and_one_upgraded_node_restores_and_saves_them(release, tmp_path):
+def test_a_release_ignores_the_users_of_a_file_and_its_backup_says_that_it_lacks_them(release, tmp_path):
     table = USERS.remove("shop")  # 0.2.0 cannot deny scripts.
     path = write_backup(tmp_path / "backup", [(b"key", b"", 1, 0)], users=Users.of(table))
-    with release.running(new_cluster(tmp_path / "cluster")) as cluster:
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
         assert "upgrade the cluster" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
         assert run_on_release(release, cluster, "restore", path).stdout == "restored 1 key\n"
-        delete_all_keys(cluster)
-        cluster.stop(3)
-        cluster.start(3)
-        cluster.wait_ready(3)
-        assert run(cluster, "restore", path, "--with-users", **ROOT).stdout == "restored 1 key\nrestored 1 user\n"
-        run(cluster, "backup", tmp_path / "mixed", **ROOT)
-        assert read_users(tmp_path / "mixed").table == table
-        cluster.stop(3)
-        release.start_node(cluster, 3)
-        cluster.wait_ready(3)
+        run(cluster, "user", "add", ROOT["PAXOSKV_USER"], "--admin", stdin=ROOT["PAXOSKV_PASSWORD"])
         assert "lacks the cluster's users" in run(cluster, "backup", path, **ROOT).stderr
     assert (read_users(path).exist, list(read_backup(path)[0])) == (True, [b"key"])
 
@@ -170,30 +151,10 @@ def test_the_second_release_restores_a_current_file_but_cannot_abandon(release, 
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND])
-def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release, mode, tmp_path, monkeypatch):
-    monkeypatch.setattr(wire, "STEP_S_MAX", 0.1)
-    digest = b"d" * 32
+@pytest.mark.parametrize("commit", [SIXTH])
+def test_upgraded_nodes_go_back_in_place_to_the_previous_release(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
-        cluster.stop(3)
-        cluster.start(3)
-        cluster.wait_ready(3)
-        asyncio.run(send(cluster, wire.BEGIN_RESTORE, wire.BeginRestore(digest, 2**50, 1, 1, b"run"), node=1))
-        assert "was abandoned" in run(cluster, "restore", "--abandon").stdout
-        for name, request in (
-            (wire.RESTORE_BLOCK, wire.RestoreBlock(digest, [(b"key", b"", 1, 0)])),
-            (wire.SAVE_PROGRESS, wire.RestoreProgress(digest, 1, True)),
-        ):
-            with pytest.raises(paxoskv.BadRequest, match="no restore of this file"):
-                asyncio.run(send(cluster, name, request, node=1))
-        assert run_on_release(release, cluster, "backup", tmp_path / "backup").returncode == 0
-
-
-@pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH])
-def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
-    with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
-        for node in (1, 2):
+        for node in (1, 2, 3):
             cluster.stop(node)
             cluster.start(node)
             cluster.wait_ready(node)
@@ -261,14 +222,3 @@ def test_copies_of_all_stopped_nodes_are_the_way_back_to_the_first_release(relea
         with release.running(cluster):
             assert contents(cluster) == expected
             run(cluster, "put", "again", "value")
-
-
-@pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [FIRST])
-def test_the_second_release_starts_on_a_data_directory_of_the_first(release, export_release, mode, tmp_path):
-    with release.running(new_cluster(tmp_path / "cluster", mode, nodes=1)) as cluster:
-        run(cluster, "put", "key", "value")
-        expected = contents(cluster)
-        stop_cleanly(cluster)
-        with export_release(SECOND).running(cluster):
-            assert contents(cluster) == expected

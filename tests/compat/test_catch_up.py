@@ -1,18 +1,18 @@
-"""An upgraded node catches up from peers of an earlier release, and then lets the upgrade go on."""
+"""An upgraded node catches up from peers of the previous release, and then lets the upgrade go on."""
 
 import pytest
 from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import new_cluster, wait_until_connected
-from compat.release import THIRD
+from compat.release import SIXTH
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.survey import view_of
 
 KEYS = 3000
 
 
-@pytest.mark.parametrize("commit", [THIRD])
+@pytest.mark.parametrize("commit", [SIXTH])
 def test_the_next_node_is_safe_to_stop_once_the_upgraded_one_has_its_keys(release, tmp_path):
     with release.running(new_cluster(tmp_path, "paxos")) as cluster, paxoskv.sync.connect(cluster.endpoints) as kv:
         for node in (1, 2, 3):

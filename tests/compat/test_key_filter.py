@@ -25,7 +25,7 @@ def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release,
         return (tmp_path / "node-1.log").read_text().count("keys listed")
 
     def start_current():
-        """Run as in a half-upgraded cluster, but without peers whose copies could hide a lost key."""
+        """Run as in a cluster whose upgrade is unfinished, but without peers whose copies could hide a lost key."""
         with mock.patch.object(launcher, "own_python", return_value=command("without_transactions")):
             cluster.start(1)
 

@@ -1,14 +1,10 @@
-"""The feature `script-rights` turns on at its first use, once no node runs 0.2.0."""
+"""The feature `script-rights` turns on at its first use, and a replacement inherits it."""
 
 import shutil
 
-import pytest
-from harness.members import exit_code, settled
+from harness.members import settled
 
 import paxoskv
-from compat.clusters import new_cluster
-from compat.release import MODES, THIRD
-from paxoskv.cli.cluster.status import describe_features
 from paxoskv.client.requests.rpc import call
 from paxoskv.core import features
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -28,36 +24,6 @@ async def add_root(cluster):
 
 async def deny_scripts(kv):
     await call(kv, users.DENY_SCRIPTS, users.UserChange("root"), type(None), is_write=True)
-
-
-@pytest.mark.parametrize("commit", [THIRD])
-@pytest.mark.parametrize("mode", MODES)
-async def test_scripts_are_denied_only_once_all_nodes_are_upgraded(release, mode, tmp_path):
-    async def upgrade(node):
-        assert cluster.stop(node) == 0
-        cluster.start(node)
-        async with connect(cluster) as kv:
-            await settled(kv, 1, 2, 3)
-
-    with release.running(new_cluster(tmp_path, mode)) as cluster:
-        await add_root(cluster)
-        await upgrade(1)
-        await upgrade(2)
-        async with connect(cluster) as kv:
-            with pytest.raises(paxoskv.BadRequest, match=r"node 3 is not|unknown call"):
-                await deny_scripts(kv)
-        await upgrade(3)
-        async with connect(cluster) as kv:
-            assert features.SCRIPT_RIGHTS not in "".join(describe_features(await kv.status()))
-            await deny_scripts(kv)
-        assert cluster.stop(3) == 0
-        release.start_node(cluster, 3)
-        assert await exit_code(cluster, 3) == 3
-        assert (
-            "does not support (grouped-resends, replica-checksums, script-rights, short-accepts, staged-moves, "
-            "take-over, "
-            "transaction-groups, write-digests)" in cluster.nodes[3].log_tail
-        )
 
 
 async def test_a_wiped_node_rejoins_with_the_features_of_its_cluster(tmp_path, monkeypatch):

@@ -6,16 +6,15 @@ import subprocess
 import sys
 
 import pytest
-from harness.backups import read_backup, run
+from harness.backups import run
 from harness.processes import running_cluster, started
 from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, THIRD, command
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SIXTH, THIRD, command
 from paxoskv import check
 from paxoskv.core import features
-from paxoskv.storage.directory import datafile, formats, integrity
 
 SHARDED_SECURE = {"nodes": 4, "replicas": 3, "secure": True}
 
@@ -57,30 +56,11 @@ def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, t
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH, SIXTH])
 def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
     with running_cluster(tmp_path, mode=mode) as cluster:
         assert "storage.commits" in release.run(command("use_client", *cluster.endpoints)).split()
         release.run(command("use_coordination", *cluster.endpoints))
-
-
-@pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [FIRST])
-def test_a_rolling_upgrade_from_the_first_release_is_linearizable(release, mode, tmp_path):
-    with release.running(new_cluster(tmp_path, mode)) as cluster:
-        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-            version = kv.put("backed up", "before the upgrade")
-        run(cluster, "backup", tmp_path / "backup")
-        assert read_backup(tmp_path / "backup")[0][b"backed up"] == (b"before the upgrade", version, 0)
-        with checked_load(release, cluster, tmp_path, "outage") as wait_for_progress:
-            for node, end in [(1, cluster.stop), (2, cluster.kill), (3, cluster.stop)]:
-                path = cluster.config.node(node).data / datafile.FILE
-                end(node)
-                assert integrity.read_header_format(path) == formats.OLDEST
-                cluster.start(node)
-                cluster.wait_ready(node)
-                assert integrity.read_header_format(path) == formats.current()
-                wait_for_progress()
 
 
 def assert_expiry_works(endpoint):
@@ -109,25 +89,15 @@ def assert_transactions_work(released_client, endpoints):
 
 
 @pytest.mark.parametrize(
-    ("commit", "mode", "settings"),
-    [
-        pytest.param(SECOND, "paxos", {}, id=f"{SECOND}-paxos"),
-        pytest.param(FOURTH, "paxos", {}, id=f"{FOURTH}-paxos"),
-        pytest.param(FIFTH, "paxos", {}, id=f"{FIFTH}-paxos"),
-        *[pytest.param(commit, "raft", {}, id=f"{commit}-raft") for commit in (SECOND, THIRD, FOURTH, FIFTH)],
-        *[
-            pytest.param(commit, "paxos", SHARDED_SECURE, id=f"{commit}-sharded-secure")
-            for commit in (SECOND, THIRD, FOURTH, FIFTH)
-        ],
-    ],
+    ("mode", "settings"), [("paxos", {}), ("raft", {}), ("paxos", SHARDED_SECURE)], ids=[*MODES, "sharded-secure"]
 )
-def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit, mode, settings, tmp_path, monkeypatch):
+@pytest.mark.parametrize("commit", [SIXTH])
+def test_a_rolling_upgrade_from_the_previous_release_causes_no_error(release, mode, settings, tmp_path, monkeypatch):
     def use_nodes(endpoints):
         for one, other in (endpoints[0], endpoints[-1]), (endpoints[-1], endpoints[0]):
             assert_expiry_works(one)
             assert_large_value_arrives(one, other)
-        if commit != SECOND:
-            assert_transactions_work(holder, endpoints)
+        assert_transactions_work(holder, endpoints)
         with paxoskv.sync.connect(endpoints, timeout=30) as kv, pytest.raises(paxoskv.LockTimeout):
             kv.lock("held", timeout=0).acquire()
 
@@ -166,7 +136,7 @@ def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit,
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("commit", [SIXTH])
 def test_transactions_locks_and_watches_get_no_error_during_a_rolling_upgrade(release, mode, tmp_path):
     def wait_for_progress():
         released()

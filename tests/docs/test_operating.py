@@ -5,14 +5,11 @@ from pathlib import Path
 
 from compat.clusters import new_cluster
 from compat.release import (
-    FIRST,
-    SECOND,
+    FIFTH,
     export_release,  # noqa: F401
 )
-from harness.deployment import Hosts
 from harness.examples import assert_shown, invoke, transcript, without_disk_warnings
 from harness.manual import code_blocks, example, read_page
-from harness.monitoring import require_program
 from harness.processes import running_cluster
 from harness.waiting import eventually
 from harness.wrong_clocks import adjustable_clocks
@@ -60,32 +57,6 @@ def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch):
     assert re.search(re.sub(r"\d", r"\\d", timestamp) + " " + event, cluster.nodes[2].log_path.read_text())
 
 
-def test_the_status_tells_the_three_releases_apart(tmp_path, export_release):  # noqa: F811
-    def run(command):
-        return hosts.run(command).replace(paxoskv.__version__, "0.2.0")
-
-    def release_row(command):
-        rows = re.findall(r"release .*", invoke(command, cluster=cluster))
-        return " ".join(re.findall(r"[\w.-]+", "".join(rows[:1])))
-
-    require_program("jq", "jq")
-    identify = example(UPGRADE, "has_cluster_id")
-    cluster = new_cluster(tmp_path, "paxos")
-    with export_release(SECOND).running(cluster), Hosts(tmp_path) as hosts:
-        hosts.shell["PAXOSKV_ENDPOINTS"] = ",".join(cluster.endpoints)
-        assert cluster.stop(1) == 0
-        cluster.start(1)
-        cluster.wait_ready(1)
-        wait_until_shown(identify, run)
-        wait_until_shown(example(UPGRADE, "transactions: off"), lambda command: invoke(command, cluster=cluster))
-        wait_until_shown(f"$ paxoskv status\nrelease {paxoskv.__version__} - -\n", release_row)
-
-        with export_release(FIRST).running(new_cluster(tmp_path / "first", "paxos", nodes=1)) as first:
-            hosts.shell["PAXOSKV_ENDPOINTS"] = first.endpoints[0]
-            [(command, _)] = transcript(identify)
-            wait_until_shown(f"$ {command}\n" + '{"node":1,"release":null,"has_cluster_id":false}\n', run)
-
-
 def test_a_renewal_covers_the_listed_and_the_joined_nodes(tmp_path, monkeypatch):
     def without_dates(text):
         return re.sub(r"\d{4}-\d\d-\d\d \d\d:\d\d", "DATE", text)
@@ -101,3 +72,11 @@ def test_a_renewal_covers_the_listed_and_the_joined_nodes(tmp_path, monkeypatch)
 def test_the_memory_example_follows_the_rule_that_nodes_apply():
     paxos, raft = (MODES[mode].memory_needed(256 * MIB, 5_000_000) // MIB for mode in ("paxos", "raft"))
     assert f"{paxos} MiB in Paxos mode and {raft} MiB in Raft mode" in read_page("docs/guides/tune.md")
+
+
+def test_the_status_shows_the_features_that_wait_for_a_stopped_node(tmp_path, export_release):  # noqa: F811
+    with export_release(FIFTH).running(new_cluster(tmp_path, "paxos")) as cluster:
+        cluster.stop_all()
+        cluster.start(1)
+        cluster.start(2)
+        wait_until_shown(example(UPGRADE, "off until"), lambda command: invoke(command, cluster=cluster))

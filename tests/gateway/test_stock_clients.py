@@ -24,7 +24,7 @@ from pathlib import Path
 import httpx
 import pytest
 from compat.clusters import new_cluster, wait_until_connected
-from compat.release import FIFTH, MODES, THIRD, Release, export_release  # noqa: F401
+from compat.release import MODES, SIXTH, Release, export_release  # noqa: F401
 from harness.backups import run
 from harness.node_clients import with_ioredis
 from harness.processes import started, wait_for_nodes
@@ -218,7 +218,7 @@ def test_a_graceful_restart_of_the_gateway_doubles_and_loses_nothing(mode, setti
     [*[(mode, {}) for mode in MODES], ("paxos", {"nodes": 4, "replicas": 3} | SECURE)],
     ids=[*MODES, "sharded-secure"],
 )
-@pytest.mark.parametrize("commit", [THIRD, FIFTH])
+@pytest.mark.parametrize("commit", [SIXTH])
 def test_no_call_fails_or_miscounts_during_a_rolling_upgrade(
     export_release,  # noqa: F811
     commit,

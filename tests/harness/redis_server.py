@@ -119,7 +119,7 @@ class Host:
                 return
             for key, write in outcome.writes.items():
                 self.values[key] = write.value, states[key].next_version, write.expires_at
-            target, token = transaction.operation.reply
+            target, token = transaction.operation.target, transaction.operation.reply
             asyncio.get_running_loop().call_soon(target.completed, token, Result(outcome.status, outcome.value, 0))
 
         states = read()
@@ -146,7 +146,7 @@ class Host:
     def _answer(self, operations: Sequence[Operation]) -> None:
         waiting = []
         for operation in operations:
-            connection, identifier = operation.reply  # type: ignore[misc]
+            connection, identifier = operation.target, operation.reply
             result = self.judge(operation) or self._evaluate(operation)
             if connection.completed(identifier, result):
                 waiting.append(connection)

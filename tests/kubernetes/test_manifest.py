@@ -374,28 +374,6 @@ def test_the_manifest_of_0_5_0_works_with_the_new_image(cluster, image):
     cluster.delete_namespace()
 
 
-def test_a_cluster_of_0_4_0_adopts_the_manifest_and_is_upgraded_again(cluster, image):
-    use_current_manifest = cluster.use_released_manifest(FIFTH)
-    cluster.deploy()
-    cluster.run(BACK_UP)
-    use_current_manifest()
-    cluster.break_pod("paxoskv-0")
-    cluster.run(example(PAGE, '"partition": 1000'))
-    loop = cluster.shell.start(example(PAGE, "for pod in"))
-    time.sleep(HOLD_S)
-    assert not any(pod.is_terminating for pod in cluster.kubelet.pods.values())
-    cluster.kubelet.too_little_memory.clear()
-    cluster.shell.finish(loop)
-    assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
-
-    before = cluster.uids()
-    cluster.edit_manifest(IMAGE, "paxoskv:next")
-    cluster.kubelet.images["paxoskv:next"] = image
-    assert "replica-checksums" in cluster.run(example(PAGE, "paxoskv status"))
-    assert set(before.values()).isdisjoint(cluster.uids().values())
-    cluster.finish()
-
-
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 def test_pods_with_two_nodes_keep_their_replicas_on_different_hosts(cluster, has_tls):
     cluster.run(DEPLOY)

@@ -75,7 +75,7 @@ class Caller:
 
     def ask(self, node: Node, operation: Operation) -> "asyncio.Future[Result]":
         answer = asyncio.get_running_loop().create_future()
-        operation.reply = (self, answer)
+        operation.target, operation.reply = self, answer
         node.driver.submit([operation])
         return answer
 

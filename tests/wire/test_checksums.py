@@ -21,7 +21,7 @@ FIRST_FRAMES = {
 }
 FRAMES = [
     *peer.pack_frames(HELLO.header_for(1), [b"amount=100"], LIMIT),
-    framing.pack(peer.Heartbeat(5, True, True, 0, True, "ab", (0, 0, ""), ())),
+    framing.pack(peer.Padding(b"filler")),
     peer.pack_receipt(300),
 ]
 STREAM = b"".join(map(add_checksum, FRAMES))

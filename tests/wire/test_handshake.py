@@ -5,7 +5,10 @@ from msgspec.structs import astuple, replace
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.wire import checksums, client, framing, peer, peer_refusal
+from paxoskv.wire.clock import ClockReport
+from paxoskv.wire.vitals import Vitals
 
+PROGRESS, CLOCK = (0, True, 0, 1.0, False), ClockReport(1, 0, None, None)
 PEER = peer.PeerHello("paxos", "c", 1, 2, 1, 7, "disk", 0, True, (1, 2, 3), 1024, 1 << 20, "ab12", ("future",))
 NODE = client.NodeHello("c", 1, 1024, 2048, "ab12", (client.CLUSTER_ID,))
 
@@ -23,7 +26,9 @@ def test_newer_releases_may_offer_more_versions_fields_and_capabilities() -> Non
     assert client.parse_hello((client.HELLO, 99, 1, ("future",), "", "new")).negotiate_version() == client.WIRE_VERSION
     assert client.parse_node_hello((client.HELLO, client.WIRE_VERSION, *astuple(NODE), "new")) == NODE
     assert peer.parse_hello((peer.PEER_HELLO, 99, 1, *astuple(PEER), "new")) == (peer.VERSIONS.newest, PEER)
-    heartbeat = peer.Heartbeat(1, True, True, 0, True, "ab12", (0, 0, ""), ())
+    heartbeat = peer.Heartbeat(
+        1, True, True, 0, True, "ab12", (0, 0, ""), (), False, PROGRESS, b"", Vitals(), (), CLOCK
+    )
     assert peer.parse_frame(framing.encode((peer.HEARTBEAT, *astuple(heartbeat), "new"))) == heartbeat
 
 
@@ -42,7 +47,7 @@ def test_a_client_without_a_common_version_is_refused(offer: tuple[int, ...]) ->
     ],
 )
 def test_a_peer_version_mismatch_names_the_remedy(body: tuple[object, ...]) -> None:
-    with pytest.raises(ProtocolError, match="upgrade the older nodes"):
+    with pytest.raises(ProtocolError, match=r"upgrade (all nodes to 0\.5\.0 first|this node)"):
         peer.parse_hello(body)
 
 

@@ -7,10 +7,12 @@ new nodes of a cluster.toml do not connect to it before they are admitted.
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Container, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 from paxoskv.client.client import Client, connect
+from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.requests.rpc import call
 from paxoskv.core import features
@@ -24,7 +26,9 @@ from paxoskv.core.errors import (
     Unavailable,
 )
 from paxoskv.wire import members as wire
+from paxoskv.wire.client import CLUSTER_ID, STANDBYS
 from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire.peer_refusal import RUNS_OLD_RELEASE
 
 T = TypeVar("T")
 
@@ -33,6 +37,7 @@ _POLL_S: Final = 0.2
 _DRY_RUN_WAIT_S: Final = 2.0
 # Longer than a node takes to give up on a probe and a proposal.
 _CHANGE_TIMEOUT_S: Final = 15.0
+_RELEASE_CHECK_S: Final = 3.0
 _OUTAGE_S_MAX: Final = 60.0
 # A member reports the end of its sync in a heartbeat, which may arrive after the move has finished.
 _REPORT_S_MAX: Final = 5.0
@@ -78,29 +83,53 @@ async def ask_to_join(
 
     A rejoining node relies on that certificate. Otherwise, the login comes from the client's environment variables.
     """
-    tls, refusal, may_pass_later = os.environ.get(CA_VARIABLE) or ca, "", False
-    async with connect(endpoints, tls=tls, user="", discover=False) as anonymous:
-        if (reply := await resume_join(anonymous, request.candidate)).admission:
-            return reply
+    tls, refusal = os.environ.get(CA_VARIABLE) or ca, ""
+    connect_anonymously = partial(connect, tls=tls, user="", discover=False)
+    async with connect_anonymously(endpoints) as anonymous:
+        try:
+            if (reply := await resume_join(anonymous, request.candidate)).admission:
+                return reply
+        except CallsUnsupported:
+            raise BadRequest(f"the cluster {RUNS_OLD_RELEASE}") from None
+        if not (are_recent := anonymous._router.has_feature(features.OLDEST_PEER_FEATURE)):
+            await _refuse_old_nodes(endpoints, connect_anonymously)
         if request.rejoin and ca is not None:
             try:
                 return await call(anonymous, wire.REJOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
             except PermissionDenied as error:
                 # The member does not say why. It may only have yet to notice that the old node is gone.
-                refusal, may_pass_later = f"{error}; without that, ", True
-            except BadRequest as error:
-                if "unknown call" not in str(error):
-                    raise
-                refusal = "the member that answered runs an older release, which cannot admit a node by certificate; "
+                refusal = f"{error}; without that, "
     try:
         async with connect(endpoints, tls=tls) as kv:
+            if not are_recent:  # With users, the list of members needs this login.
+                listed = [each.client for each in (await list_members(kv)).members if each.client not in endpoints]
+                await _refuse_old_nodes(listed, connect_anonymously)
             return await request_join(kv, request)
     except (AuthenticationFailed, PermissionDenied) as error:
         reason = f"{refusal}joining needs an admin's login in {USER_VARIABLE} and {PASSWORD_VARIABLE} ({error})"
         # Repeating a wrong password would lock the user out.
-        if may_pass_later and not os.environ.get(USER_VARIABLE):
+        if refusal and not os.environ.get(USER_VARIABLE):
             return wire.JoinReply(reason=reason)
         raise type(error)(reason) from None
+
+
+async def _refuse_old_nodes(addresses: Sequence[str], connect: Callable[..., Client]) -> None:
+    """Raise BadRequest if a node that answers is too old. Its cluster would admit the new node, and lack its vote.
+
+    A node that is down is no obstacle, because the new node may be its replacement.
+    """
+
+    async def is_too_old(address: str) -> bool:
+        try:
+            async with connect([address], timeout=_RELEASE_CHECK_S) as kv:
+                # A client's handshake shows no release, but 0.5.0 has added the standbys.
+                return kv._router.has_feature(CLUSTER_ID) and not kv._router.has_feature(STANDBYS)
+        except PaxosKVError:
+            return False
+
+    for address, is_old in zip(addresses, await asyncio.gather(*map(is_too_old, addresses)), strict=True):
+        if is_old:
+            raise BadRequest(f"the node at {address} {RUNS_OLD_RELEASE}")
 
 
 async def begin_change(

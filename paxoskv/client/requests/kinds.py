@@ -8,9 +8,17 @@ from msgspec import Struct
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.policy import READ, SCAN, SMALL_BYTES, TRANSACTION, WRITE, keys_s
-from paxoskv.core import features, operations, transaction
+from paxoskv.core import operations, transaction
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.operations import GET, Argument, Expiry
+
+_GATED_KINDS: Final = frozenset([kind for kind, row in operations.KINDS.items() if row.feature])
+
+
+def _has_feature_of(kind: int, connection: Connection) -> bool:
+    """Whether the node has enabled the feature that a kind needs. An older release would close the connection."""
+    feature = operations.KINDS[kind].feature
+    return not feature or (connection.hello is not None and feature in connection.hello.capabilities)
 
 
 class KeyRequest(Struct, gc=False):
@@ -50,7 +58,7 @@ class KeyRequest(Struct, gc=False):
         return self.size > SMALL_BYTES
 
     def is_supported(self, connection: Connection) -> bool:
-        return True
+        return _has_feature_of(self.kind, connection)
 
     def check_limits(self, link: Link) -> None:
         link.check(self.key, self.argument, self.condition)
@@ -119,6 +127,8 @@ class TransactionRequest:
         self.is_read = not any([action.writes for action in request.actions])
         self.has_hold = bool(request.hold)
         self._actions = request.actions
+        self._gated_kinds = {self.kind, *[each.kind for each in request.actions if each.kind in _GATED_KINDS]}
+        """The kinds in it that need a feature."""
         self._encoded = transaction.encode_request(request)
         self._checked: tuple[int, int] | None = None
         """The limits that the request is known to meet."""
@@ -130,8 +140,7 @@ class TransactionRequest:
         self.begins_hold = request.begins_hold
 
     def is_supported(self, connection: Connection) -> bool:
-        """Whether the node has enabled transactions. An older release would close the connection."""
-        return connection.hello is not None and features.TRANSACTIONS in connection.hello.capabilities
+        return all([_has_feature_of(kind, connection) for kind in self._gated_kinds])
 
     def check_limits(self, link: Link) -> None:
         assert link.connection is not None

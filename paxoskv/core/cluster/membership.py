@@ -3,8 +3,8 @@
 cluster.toml gives a new data directory its node list: the members at map epoch 0. From the node's first vote on, the
 file never changes that list. Members change only by moves, and an edited file merely asks for one.
 
-Earlier releases do take a new list from the file, unless the directory has *pinned* its first cluster map. Every voter
-therefore pins, and makes its peers pin, before the first move.
+Release 0.1.0 took a new list from the file, unless the directory had *pinned* its first cluster map. Its directories
+may therefore hold different lists, so every voter pins, and makes its peers pin, before the first move.
 """
 
 from collections.abc import Iterable, Mapping

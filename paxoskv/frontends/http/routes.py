@@ -203,7 +203,8 @@ class Routes:
 
     def _submit(self, request: Request, operation: Operation, send: Callable[[], None]) -> "asyncio.Future[Result]":
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
-        operation.deadline, operation.reply = self._host.now() + request.timeout_s(), (_FUTURES, future)
+        operation.deadline = self._host.now() + request.timeout_s()
+        operation.target, operation.reply = _FUTURES, future
         send()
         return future
 
@@ -238,7 +239,8 @@ class Routes:
             attempt = operations.expiring_operation(
                 operation.kind, operation.key, operation.argument, operation.condition, operation.expiry, lifetime_ms
             )
-            attempt.deadline, attempt.reply, attempt.retry = deadline, (_FUTURES, future), write_id
+            attempt.deadline, attempt.retry = deadline, write_id
+            attempt.target, attempt.reply = _FUTURES, future
             host.submit([attempt], request.session)
             result = await future
             if not (_has_failed_condition(result) and request.preconditions().allows(result.version)):

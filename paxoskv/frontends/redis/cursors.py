@@ -15,7 +15,7 @@ clients convert a cursor to a double. A cursor grants no rights: each page is fi
 import asyncio
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, cast
+from typing import Final, Protocol
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import NODE_ID_MAX
@@ -124,8 +124,9 @@ class Cursors:
         query.timer.cancel()
         for lookup in query.lookups:
             lookup.position = position
-            connection, waiter = cast("tuple[Any, object]", lookup.reply)
-            lookup.reply = None
+            connection, waiter = lookup.target, lookup.reply
+            assert connection is not None
+            lookup.target = lookup.reply = None
             if connection.completed(waiter, query.failure if position is None else _FOUND):
                 asyncio.get_running_loop().call_soon(connection.flush)
 

@@ -179,7 +179,7 @@ class BackupCalls:
 
     def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":
         future: asyncio.Future[Result] = self._context.loop.create_future()
-        operation.reply = (self._futures, future)
+        operation.target, operation.reply = self._futures, future
         return future
 
 

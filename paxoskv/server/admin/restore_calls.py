@@ -142,7 +142,7 @@ class RestoreCalls:
         if puts:
             target = _BlockReply(len(puts))
             for put in puts:
-                put.reply = (target, None)
+                put.target = target
             self._writing[target.answered] = None
             target.answered.add_done_callback(self._writing.pop)
             self._dispatcher.submit(puts, caller)

@@ -30,7 +30,6 @@ from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.membership.cluster_state import ClusterState
-from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.security.users import UserTable
 
@@ -61,13 +60,10 @@ def has_seen_users(storage: Storage) -> bool:
 class UserStore:
     """Reads and changes the table, and feeds `Dispatcher.access`."""
 
-    def __init__(
-        self, context: NodeContext, storage: Storage, cluster: ClusterState, peers: Peers, dispatcher: Dispatcher
-    ) -> None:
+    def __init__(self, context: NodeContext, storage: Storage, cluster: ClusterState, dispatcher: Dispatcher) -> None:
         self._context = context
         self._storage = storage
         self._cluster = cluster
-        self._peers = peers
         self._dispatcher = dispatcher
         self._access = dispatcher.access
         self._encoded = storage.metadata.get(_METADATA_NAME)
@@ -192,12 +188,7 @@ class UserStore:
         """Wait until every member has stored the feature, which keeps older releases out (rule 6)."""
         feature, deadline = features.SCRIPT_RIGHTS, self._context.now() + _ENABLE_S_MAX
         while missing := self._cluster.members_without(feature):
-            # As for other features, a removed node counts until it stops.
-            up = {node: link.capabilities for node, link in self._peers.links.items() if link.up}
-            up[self._context.id] = self._cluster.capabilities
-            if older := [node for node, capabilities in up.items() if feature not in capabilities]:
-                raise BadRequest(f"scripts cannot be denied until all nodes are upgraded, and node {min(older)} is not")
-            down = set(self._context.cluster_map.ids).difference(up)
+            down = set(self._context.cluster_map.ids) - self._dispatcher.reachable_nodes()
             if self._context.now() > deadline:
                 node = min(down or missing)
                 raise Unavailable(f"the first denial of scripts needs all nodes, but node {node} has not answered")

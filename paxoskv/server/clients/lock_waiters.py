@@ -20,7 +20,7 @@ from paxoskv.server.clients.lock_queues import LockQueues, StandbyQueues
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.peers import Peers
 from paxoskv.wire import framing
-from paxoskv.wire.lock_queue import LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
+from paxoskv.wire.lock_queue import POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 
 _TICK_S: Final = 0.1
 # A silent queue node is passed over until it answers, or the failure detector has had time to notice.
@@ -131,13 +131,12 @@ class LockWaiters:
     def _is_responsive(self, node: int) -> bool:
         link = self._peers.links.get(node)
         is_passed_over = RELAY_S <= self._context.now() - self._asked_at.get(node, -math.inf) <= _PASSED_OVER_S
-        return link is not None and link.up and not is_passed_over and LOCK_QUEUES in link.capabilities
+        return link is not None and link.up and not is_passed_over
 
     def _send(self, node: int, message: Ask | Place) -> None:
         if node == self._context.id:
             self._receive(node, message)
-        elif (link := self._peers.links.get(node)) is not None and LOCK_QUEUES in link.capabilities:
-            # The peer may have restarted with an earlier release, which would close the connection.
+        elif (link := self._peers.links.get(node)) is not None:
             link.send_if_writable(framing.pack(message))
 
     def _receive(self, node: int, message: Ask | Place) -> None:

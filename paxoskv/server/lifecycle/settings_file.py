@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core.errors import StorageError
+from paxoskv.core.features import OLDEST_PEER_RELEASE
 from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
@@ -19,7 +20,7 @@ class SettingsFile:
 
     def __init__(self, directory: DataDirectory, settings: node_files.SavedSettings, log: Log) -> None:
         self._directory = directory
-        self._settings = settings
+        self._settings = replace(settings, oldest_peer_release=OLDEST_PEER_RELEASE)
         self._log = log
         self._writing = asyncio.Lock()
 

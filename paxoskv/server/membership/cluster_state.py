@@ -15,7 +15,7 @@ import msgspec
 
 from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
 from paxoskv.core.errors import BadRequest, StorageError
-from paxoskv.core.features import BASELINE, LOGIN, ON_DEMAND
+from paxoskv.core.features import BASELINE, LOGIN, OLDEST_PEER_FEATURE, ON_DEMAND
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import datafile
@@ -105,6 +105,7 @@ class ClusterState:
                 "different clusters; check the addresses and data directories in cluster.toml",
                 peer_refusal.OTHER_CLUSTER,
             )
+        # Once a feature is on that the peer lacks, the cluster's upgrade is over, and only the peer needs one.
         for node, capabilities in ((hello.node, hello.capabilities), (own, self.capabilities)):
             if missing := self._unsupported_by(capabilities, features):
                 current = self._context.cluster_map
@@ -117,12 +118,13 @@ class ClusterState:
                     peer_refusal.REMOVED if is_removed else peer_refusal.OLD_RELEASE,
                     node,
                 )
+        peer.check_release(hello)
 
     def check_candidate(self, candidate: Candidate) -> None:
         """Raise BadRequest if a node could not start as a member. Once admitted, it would count in quorums."""
-        if missing := self._unsupported_by(candidate.capabilities):
+        if missing := self._unsupported_by(candidate.capabilities, [OLDEST_PEER_FEATURE]):
             raise BadRequest(
-                f"the cluster uses the feature {min(missing)}, which the node at {candidate.peer} does not support; "
+                f"the cluster needs the feature {min(missing)}, which the node at {candidate.peer} does not support; "
                 "upgrade paxoskv on that node"
             )
 

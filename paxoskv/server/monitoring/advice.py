@@ -40,7 +40,10 @@ REFUSALS: Final = {
         "Its `certificate belongs to another cluster or node`",
         "Give the node the directory that `paxoskv certs` has issued for its id and address.",
     ),
-    peer_refusal.OLD_RELEASE: Advice("`the cluster uses the feature` that its release lacks", "Upgrade the node."),
+    peer_refusal.OLD_RELEASE: Advice(
+        "`the cluster uses the feature` that its release lacks, or the node `runs a release before` the previous one",
+        "Upgrade the node. If the upgrade has skipped a release, stop all nodes and upgrade them together.",
+    ),
     peer_refusal.REMOVED: Advice("The node `was removed`", "Stop the node, which is no longer a member."),
     peer_refusal.NOT_ADMITTED: Advice(
         "The node `is not a member yet`",

@@ -70,8 +70,6 @@ class Monitor:
         )
         sweeps = cast(PaxosEngine, driver.engine).sweeps if context.config.mode == "paxos" else None
         self._differences = None if sweeps is None else DifferenceWatch(context, driver, peers, sweeps.anti_entropy)
-        # Heartbeats begin before the first update, and one without a stop clock would pass for an old release's.
-        context.vitals.stop_clock = 0
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""

@@ -19,8 +19,7 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
     """Return what this node knows now."""
     current, clocks, vitals = context.cluster_map, context.clocks, current_vitals(context, peers)
     reachable, voters = set(peers.reachable()), set(peers.reachable_voters())
-    # Older releases do not report their links.
-    links = {node: {node, *each.reaches} for node, each in vitals.items() if each.reaches is not None}
+    links = {node: {node, *(each.reaches or ())} for node, each in vitals.items()}
     links[context.id] = reachable
     running = set().union(*links.values())
     # A Raft follower serves through its leader, so it is the leader's links that make a quorum.

@@ -6,7 +6,7 @@ meantime are calls of their own, marked `internal`.
 
 import itertools
 import weakref
-from typing import Any, cast
+from typing import Any
 
 from paxoskv.core import describe, errors, guard
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, LOCKED, OK, Operation
@@ -65,7 +65,7 @@ class TracedCalls:
         """Return a unique number for the operation's connection. The transaction layer has 0."""
         if is_internal(operation):
             return 0
-        connection, _ = cast("tuple[object, object]", operation.reply)
+        connection: object = operation.target
         if isinstance(connection, PageReply):
             connection = connection.connection
         number = self._clients.get(connection)

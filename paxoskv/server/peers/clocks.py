@@ -96,8 +96,8 @@ class Clocks:
         _, system_ms = self._observe()
         return system_ms, self._time.report_for(peer)
 
-    def record_heartbeat(self, peer: int, system_ms: int, report: ClockReport | None) -> None:
-        """Take a reading of a peer's clock. Older releases send no report."""
+    def record_heartbeat(self, peer: int, system_ms: int, report: ClockReport) -> None:
+        """Take a reading of a peer's clock."""
         now, own_ms = self._observe()
         if self._time.record(peer, system_ms, report):
             self._answers_due_at = now + _ANSWER_MS_MAX

@@ -5,7 +5,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.links import PeerLinks
 from paxoskv.wire import framing
 from paxoskv.wire.peer import PeerHello
-from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery
+from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 
 
 class CursorExchange:
@@ -36,11 +36,11 @@ class CursorExchange:
             self.cursors.record(node, message.cursor, message.position)
 
     def _send(self, nodes: list[int], message: CursorQuery | CursorPosition) -> list[int]:
-        """Return the nodes that were sent the message. An earlier release would close the connection."""
+        """Return the nodes that were sent the message."""
         frame, recipients = framing.pack(message), []
         for node in nodes:
             link = self._links.by_node.get(node)
-            if link is not None and link.up and SCAN_CURSORS in link.capabilities:
+            if link is not None and link.up:
                 link.send_if_writable(frame)
                 recipients.append(node)
         return recipients

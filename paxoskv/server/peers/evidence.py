@@ -32,7 +32,6 @@ A false mark would destroy a good replica. It cannot come from any of these:
   is one that ran beside its copy and committed nothing.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -44,13 +43,7 @@ from paxoskv.wire.peer import STARTS_MAX, Sighting, Start
 _STARTS: Final = "starts"
 _SIGHTINGS: Final = "peer_sightings"
 _COMMITS: Final = "peer_commits"
-"""What releases up to 0.3.0 store instead of sightings. It is kept up to date, in case one of them runs again."""
-
-# The refusals of releases up to 0.3.0, which send no sighting.
-_FEWER_COMMITS: Final = re.compile(
-    r"node (\d+) has lost votes: its disk had (\d+) commits and was started with (\d+)\."
-)
-_USED_INCARNATION: Final = re.compile(r"node (\d+) has already connected as incarnation (\d+), and claims (\d+) now")
+"""What releases up to 0.3.0 store instead of sightings. It is emptied, because it would override later sightings."""
 
 
 def find_loss(starts: Sequence[Start], commits: int, seen: Sighting) -> str:
@@ -132,23 +125,6 @@ def find_loss_in_log(term: int, last_index: int, seen: Sighting) -> str:
     return ""
 
 
-def find_loss_in_text(node: int, current: Start, refusal: str) -> str:
-    """Return the proof in the refusal of an earlier release, or "". The figures must be those of this process.
-
-    Such a peer has already compared the cluster id and the disk's UUID. Its refusal of an equal incarnation proves
-    nothing, because a node that was started twice gets the same.
-    """
-    if found := _FEWER_COMMITS.match(refusal):
-        named, had, started_with = map(int, found.groups())
-        if (named, started_with) == (node, current.commits) and had > started_with:
-            return f"its disk had {had} commits and was started with {started_with}"
-    elif found := _USED_INCARNATION.match(refusal):
-        named, used, claimed = map(int, found.groups())
-        if (named, claimed) == (node, current.incarnation) and used > claimed:
-            return f"incarnation {used} has already run on another copy of its disk"
-    return ""
-
-
 def load_starts(metadata: Mapping[str, str], current: Start) -> tuple[Start, ...]:
     """Return the latest starts of a disk, ending with `current`."""
     stored = msgspec.json.decode(metadata.get(_STARTS, "[]"), type=list[Start])
@@ -169,6 +145,5 @@ def load_sightings(metadata: Mapping[str, str], disks: Mapping[int, str]) -> dic
 
 def to_metadata(starts: Sequence[Start], sightings: Mapping[int, Sighting]) -> dict[str, str]:
     """Return what `load_starts` and `load_sightings` read."""
-    commits = [(node, seen.nonce, seen.commits) for node, seen in sightings.items() if seen.commits]
-    values = {_STARTS: starts, _SIGHTINGS: sightings, _COMMITS: commits}
+    values = {_STARTS: starts, _SIGHTINGS: sightings, _COMMITS: ()}
     return {name: msgspec.json.encode(value).decode() for name, value in values.items()}

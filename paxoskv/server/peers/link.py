@@ -9,8 +9,6 @@ connection is at fault. The link therefore dials a spare connection beside it, a
     A firewall or NAT forgot it            The spare        The spare replaces it, and the engine retransmits
     A path that drops large packets        The spare        The same, and `path_mtu` finds the cause
     A partition or a dead host             Neither          The peer becomes "silent", and then "down"
-
-Releases up to 0.2.0 send no receipts. A connection to such a peer is closed only after seconds of silence.
 """
 
 import asyncio
@@ -134,7 +132,7 @@ class PeerLink:
             return
         self.silent_checks += 1
         # Receipts overrule both signs below: heartbeats may be stale, and silence concerns the other direction.
-        is_delivering = connection.has_receipts and connection.stalled_s() < self._stall_s
+        is_delivering = connection.stalled_s() < self._stall_s
         if is_delivering:
             self._unheard_checks = None
             self.path.pad_if_due(connection)
@@ -304,8 +302,6 @@ class PeerLink:
 
     async def _wait_until_lost(self, connection: Outgoing) -> str:
         """Return the reason why the connection ended."""
-        if not connection.has_receipts:
-            return await connection.lost
         watching = self._context.spawn(self._replace_when_stalled(connection))
         try:
             return await connection.lost

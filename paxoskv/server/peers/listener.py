@@ -3,8 +3,6 @@
 import asyncio
 from typing import Final, cast
 
-from msgspec.structs import replace
-
 from paxoskv.core.address import unmap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
@@ -12,10 +10,9 @@ from paxoskv.server.driver import without_forwarded_writes
 from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.transactions.notes import Notes
-from paxoskv.wire import framing, peer
-from paxoskv.wire.checksums import CHECKSUMS, MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
+from paxoskv.wire import peer
+from paxoskv.wire.checksums import MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import keep_alive
-from paxoskv.wire.paxos import check_result_tables
 from paxoskv.wire.peer_refusal import REFUSAL_KINDS
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 
@@ -129,11 +126,7 @@ class PeerConnection(asyncio.Protocol):
         self._host = host
         self._listener = listener
         self._first_frame = FirstFrame(context.config.limits.frame_bytes_max)
-        self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
-        self._checked_frames: CheckedFrameBuffer | None = None
-        """Takes the place of `_frames` if both nodes support checksums."""
-        self._unconfirmed_commits = 0
-        """The figure in the last heartbeat without a checksum."""
+        self._frames = CheckedFrameBuffer(context.config.limits.frame_bytes_max)
         self._is_refused = False
         self._transport: asyncio.Transport | None = None
         self._hello: peer.PeerHello | None = None
@@ -147,7 +140,7 @@ class PeerConnection(asyncio.Protocol):
         self._remote_host = "?"
         self._timer: asyncio.TimerHandle | None = None
         """The handshake's timeout, and later the end of the interval after a receipt."""
-        self._wants_receipts = self._wants_refusal_kind = False
+        self._wants_refusal_kind = False
         self._has_heartbeat = False
         self._is_held = False
         """Whether the handshake has had to wait for the end of the sender's predecessor."""
@@ -188,8 +181,7 @@ class PeerConnection(asyncio.Protocol):
                 if data:
                     raise ProtocolError("a frame arrived before the handshake was answered")
                 return
-            checked = self._checked_frames
-            bodies = self._frames.feed(data) if checked is None else checked.feed(data)
+            bodies = self._frames.feed(data)
             if bodies:
                 self._partial_since, self._is_frame_slow = 0.0, False
             elif data:
@@ -198,12 +190,12 @@ class PeerConnection(asyncio.Protocol):
                 self._receive(self._hello, body)
         except ProtocolError as error:
             self._refuse(error)
-        if self._timer is None and self._wants_receipts:
+        if self._timer is None and self._hello is not None:
             self._send_receipt()
 
     def _write(self, frame: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(frame if self._checked_frames is None else add_checksum(frame))
+            self._transport.write(frame if self._hello is None else add_checksum(frame))
 
     def _send_receipt(self) -> None:
         """Report any new bytes now, and those that follow them after an interval."""
@@ -238,15 +230,12 @@ class PeerConnection(asyncio.Protocol):
         except peer.PredecessorRuns:
             self._hold(hello)
             return
-        self._hello, self._wants_receipts = hello, peer.RECEIPTS in hello.capabilities
         self._listener.clear_pending(self)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        own = self._host.hello_for(hello.node)
-        self._write(peer.pack_hello(own))
-        if CHECKSUMS in hello.capabilities and CHECKSUMS in own.capabilities:
-            self._checked_frames = CheckedFrameBuffer(self._context.config.limits.frame_bytes_max)
+        self._write(peer.pack_hello(self._host.hello_for(hello.node)))
+        self._hello = hello  # From now on, frames have checksums.
         self._host.on_accepted(hello)
 
     def _hold(self, hello: peer.PeerHello) -> None:
@@ -258,7 +247,7 @@ class PeerConnection(asyncio.Protocol):
         assert predecessor is not None
         if not self._is_held:
             self._is_held = True
-            # Every release ignores a repeated handshake.
+            # A peer ignores a repeated handshake.
             predecessor._write(peer.pack_hello(self._host.hello()))
         self._context.loop.call_later(_SUCCESSION_POLL_S, self._resume_handshake, hello)
 
@@ -275,7 +264,7 @@ class PeerConnection(asyncio.Protocol):
         frame = peer.parse_frame(body)
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
-                self._host.on_heartbeat(hello, self._confirm_commits(frame))
+                self._host.on_heartbeat(hello, frame)
                 if not self._has_heartbeat:  # Until now, either side could still refuse the other.
                     self._has_heartbeat = True
                     self._listener.forget_refusals(hello.node, self._remote_host)
@@ -297,20 +286,10 @@ class PeerConnection(asyncio.Protocol):
                 return
             self._valid_header = header
         messages = [*map(self._context.codec.decode, frame.messages)]
-        if self._checked_frames is None:
-            for message in messages:
-                check_result_tables(message)
         pauses = self._context.pauses
         if pauses.stamp_peer_input() < pauses.total_s:
             messages = without_forwarded_writes(messages)
         self._host.on_messages(hello.node, messages)
-
-    def _confirm_commits(self, heartbeat: peer.Heartbeat) -> peer.Heartbeat:
-        """Without checksums, believe only what two heartbeats report: too high a figure would get the sender marked."""
-        if self._checked_frames is not None:
-            return heartbeat
-        previous, self._unconfirmed_commits = self._unconfirmed_commits, heartbeat.commits
-        return replace(heartbeat, commits=min(previous, heartbeat.commits))
 
     def _log_refusal(self, reason: str) -> None:
         self._listener.log_refusal(_name_sender(self._claimed_node, self._remote_host), reason)

@@ -14,7 +14,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.wire import framing, peer
-from paxoskv.wire.checksums import CHECKSUMS, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
+from paxoskv.wire.checksums import CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import discard_unsent, keep_alive, limit_unsent, set_user_timeout
 
 # Frames are dropped when a peer has read nothing for this long or has this much queued. The engines tolerate loss, and
@@ -42,12 +42,9 @@ class Outgoing(asyncio.Protocol):
         """How long the peer took to answer the handshake."""
         self.lost: asyncio.Future[str] = loop.create_future()
         self._first_frame = FirstFrame(context.config.limits.frame_bytes_max)
-        self._frames: framing.FrameBuffer | CheckedFrameBuffer | None = None
+        self._frames: CheckedFrameBuffer | None = None
         """Reads what follows the peer's handshake."""
-        self._has_checksums = False
         self._error = ProtocolError("the connection was closed")
-        self.has_receipts = False
-        """Whether the peer sends receipts."""
         self.written_bytes = 0
         self.delivered_bytes = 0
         self._waiting_since = 0.0
@@ -73,7 +70,7 @@ class Outgoing(asyncio.Protocol):
 
     def write(self, frame: bytes) -> None:
         """Send a frame. The transport must not be closing."""
-        if self._has_checksums:
+        if self._frames is not None:
             frame = add_checksum(frame)
         if self.delivered_bytes == self.written_bytes:
             self._waiting_since = self._context.now()
@@ -81,7 +78,7 @@ class Outgoing(asyncio.Protocol):
         self.transport.write(frame)
 
     def stalled_s(self) -> float:
-        """Return how long undelivered data has made no progress. Meaningful only with `has_receipts`."""
+        """Return how long undelivered data has made no progress."""
         return self._context.now() - self._waiting_since if self.delivered_bytes < self.written_bytes else 0.0
 
     def pause_writing(self) -> None:
@@ -116,7 +113,7 @@ class Outgoing(asyncio.Protocol):
                     return
                 self._frames = self._finish_handshake(*peer.parse_hello(fields))
             for body in map(framing.unpack, self._frames.feed(data)):
-                if body[0] == peer.RECEIPT and self.has_receipts:
+                if body[0] == peer.RECEIPT:
                     self._record_receipt(peer.parse_receipt(body))
                 else:
                     peer.parse_hello(body)  # Raises for a GOODBYE. A repeated handshake is ignored.
@@ -131,15 +128,13 @@ class Outgoing(asyncio.Protocol):
                     self._host.on_refused(self._node, error)
             self.transport.abort()
 
-    def _finish_handshake(self, version: int, hello: peer.PeerHello) -> framing.FrameBuffer | CheckedFrameBuffer:
-        """Adopt the peer's capabilities, and return the reader of its later frames."""
+    def _finish_handshake(self, version: int, hello: peer.PeerHello) -> CheckedFrameBuffer:
+        """Pass the peer's handshake on, and return the reader of its later frames."""
+        peer.check_release(hello)  # The later frames of an older release would look damaged.
         self.handshake_s = self._context.now() - self._waiting_since
-        self.has_receipts = peer.RECEIPTS in hello.capabilities
-        self._has_checksums = CHECKSUMS in hello.capabilities and CHECKSUMS in self._host.hello().capabilities
         if not self.handshake.done():
             self.handshake.set_result((version, hello))
-        bytes_max = self._context.config.limits.frame_bytes_max
-        return CheckedFrameBuffer(bytes_max) if self._has_checksums else framing.FrameBuffer(bytes_max)
+        return CheckedFrameBuffer(self._context.config.limits.frame_bytes_max)
 
     def _record_receipt(self, received_bytes: int) -> None:
         if not self.delivered_bytes < received_bytes <= self.written_bytes:

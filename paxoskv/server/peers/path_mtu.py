@@ -76,8 +76,6 @@ class PathMtu:
         if connection is None:
             return None
         try:
-            if not connection.has_receipts:
-                return True  # The peer was downgraded, so no later test could withdraw the suspicion.
             if not connection.transport.is_closing():
                 connection.write(_PADDING)
             # Counted in polls rather than seconds, so that a pause of this node is not blamed on the path.

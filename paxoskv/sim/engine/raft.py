@@ -61,7 +61,7 @@ def _build(
             lag_s=default.lag_s * scale,
             # Short enough for tombstones to be purged within a run.
             purge_s=configuration.election_s,
-            # At 0, moves finish with a bare majority, as they do under a leader of an earlier release.
+            # At 0, moves finish with a bare majority, which must be safe too.
             handover_s=configuration.sync_grace_s,
             clock_drift=default.clock_drift,
         ),

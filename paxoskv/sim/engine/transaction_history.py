@@ -68,7 +68,7 @@ def _is_well_formed(call: RecordedCall) -> bool:
         return [result.status for result in answer.results] == [status]
     return len(answer.results) in (0, len(actions)) and all(
         (result.status == operations.OK or (result.status, action.kind) == (operations.ABSENT, operations.DELETE))
-        and operations.is_answer(action.kind, result)
+        and (result.value is None if action.kind == transaction.CHECK else operations.is_answer(action.kind, result))
         and (result.status == operations.OK or result.value is None)
         for action, result in zip(actions, answer.results, strict=False)
     )

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 import redis.asyncio
-from harness.redis_server import Judge, Server
+from harness.redis_server import InProcessWorker, Judge, Server
 from harness.waiting import eventually_async
 
 from paxoskv.core import errors
@@ -18,6 +18,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation
 from paxoskv.frontends.redis import connection as connections
+from paxoskv.frontends.redis.atomic.executor import Executor
 from paxoskv.frontends.redis.commands import keyspace
 from paxoskv.frontends.redis.commands.table import Plan, SingleCall
 from paxoskv.frontends.redis.connection import _address
@@ -1007,3 +1008,16 @@ async def test_a_lock_release_by_a_past_expiry_waits_like_a_deletion(server: Ser
     server.host.release()
     assert await reader.readuntil(b"\r\n") == b"+OK\r\n"
     await eventually_async(lambda: server.host.submitted == 4)
+
+
+async def test_a_finished_job_does_not_keep_its_connection(server: Server) -> None:
+    """While an earlier call is unfinished, the connection still refers to the job."""
+    server.host.held_keys.add(b"k")
+    server.host.has_transactions, server.sessions.executor = True, Executor(InProcessWorker())
+    _, writer = await server.connect()
+    writer.write(b"GET k\r\nMSETNX a 1 b 2\r\n")
+    await eventually_async(lambda: b"a" in server.host.values)
+    call = server.connections[0]._pipeline._calls[1]
+    await eventually_async(lambda: call.reply is not None)
+    assert call.job.target is None
+    server.host.release()

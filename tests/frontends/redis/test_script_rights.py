@@ -9,7 +9,6 @@ from concurrent.futures import Future
 import pytest
 import redis
 from click.testing import CliRunner
-from harness.mutants import Mutant, planted
 from harness.scripted_redis import Client
 from sim.system.scripted import run
 
@@ -19,7 +18,6 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.core import errors, features
 from paxoskv.core.address import Address
 from paxoskv.server.auth import login
-from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import users
 from paxoskv.wire.security import passwords
@@ -30,13 +28,6 @@ both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 EVAL = ["EVAL", "return 1", 0]
 DENIED = "-NOPERM this user may not run scripts"
-IGNORES_OLDER_NODES = Mutant(
-    "scripts denied while a member would ignore that",
-    "user store rule 6",
-    "paxoskv.server.auth.user_store:UserStore.update",
-    "await self._enable_script_rights()",
-    "pass",
-)
 
 
 class InlineExecutor:
@@ -108,47 +99,6 @@ def test_a_node_that_could_have_missed_a_denial_runs_no_script(mode):
                 assert (await client(EVAL))[0].startswith("-CLUSTERDOWN")
 
     run(script, mode)
-
-
-def deny_during_upgrade(monkeypatch, mode):
-    """Return whether a denial is accepted while node 3 runs an older release, and after its upgrade."""
-    older, accepted, initialize = {3}, [], ClusterState.__init__
-
-    def start(state, context, *arguments):
-        initialize(state, context, *arguments)
-        if context.id in older:
-            state.capabilities = features.ALL
-
-    async def deny(stage):
-        try:
-            await change(stage, users.DENY_SCRIPTS, users.UserChange("root"))
-        except errors.BadRequest as error:
-            return str(error)
-        return "accepted"
-
-    async def script(stage, kv):
-        await add_users(kv)
-        accepted.append(await deny(stage))
-        with stage.killed(3):
-            older.clear()
-        await asyncio.sleep(3)
-        accepted.append(await deny(stage))
-
-    monkeypatch.setattr(ClusterState, "__init__", start)
-    run(script, mode)
-    return accepted
-
-
-@both_modes
-def test_a_denial_is_refused_until_every_node_would_honour_it(monkeypatch, mode):
-    before, after = deny_during_upgrade(monkeypatch, mode)
-    assert "until all nodes are upgraded" in before
-    assert after == "accepted"
-
-
-def test_a_mutant_accepts_a_denial_too_early(monkeypatch):
-    with planted(IGNORES_OLDER_NODES):
-        assert deny_during_upgrade(monkeypatch, "paxos")[0] == "accepted"
 
 
 @both_modes

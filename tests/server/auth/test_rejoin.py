@@ -193,7 +193,7 @@ async def test_a_refused_node_asks_again_unless_its_login_is_wrong(monkeypatch, 
     def ask():
         answers = [JoinReply(), PermissionDenied(REFUSAL), paxoskv.AuthenticationFailed("no")]
         monkeypatch.setattr(client_members, "call", AsyncMock(side_effect=answers))
-        return ask_to_join([], request_from("peer:2"), tmp_path, lambda *_, **__: contextlib.nullcontext())
+        return ask_to_join([], request_from("peer:2"), tmp_path, lambda *_, **__: contextlib.nullcontext(Mock()))
 
     monkeypatch.delenv("PAXOSKV_USER", raising=False)
     assert REFUSAL in (await ask()).reason

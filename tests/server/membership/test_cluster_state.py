@@ -23,10 +23,8 @@ from paxoskv.server.membership.map_exchange import MapExchange
 from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
-from paxoskv.server.peers.link import PeerLink
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import free_base_port, prepare
-from paxoskv.transactions.notes import Notes
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing, peer
 
@@ -69,7 +67,8 @@ class Cluster:
 
 
 @pytest.fixture(params=MODES)
-async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path, request: pytest.FixtureRequest, monkeypatch) -> AsyncIterator[Cluster]:
+    monkeypatch.setattr(peer, "check_release", lambda hello: None)  # These nodes have made-up capabilities.
     made = Cluster(tmp_path, request.param)
     yield made
     await made.stop(*made.running)
@@ -281,7 +280,7 @@ async def test_a_founder_stores_the_common_features_before_it_votes(cluster, mon
     assert stored == ["a"] * 3
 
 
-async def test_an_empty_directory_assumes_only_the_features_of_the_oldest_peer(cluster):
+async def test_an_empty_directory_assumes_only_the_features_of_every_release(cluster):
     storage = await cluster.open_storage(1)
     await enable_founding_features(storage)
     await storage.close()
@@ -306,17 +305,3 @@ async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_remo
     removed = await cluster.start(3, "a")
     await eventually_async(removed.peers.refusal)
     assert "stop node 3" in removed.peers.refusal().reason
-
-
-@pytest.mark.interpreted
-async def test_a_peer_without_transactions_is_sent_no_notes(cluster, monkeypatch):
-    one, *_ = await asyncio.gather(
-        cluster.start(1, *features.ALL), cluster.start(2, *features.ALL), cluster.start(3, *features.BASELINE)
-    )
-    await eventually_async(lambda: len(one.peers.reachable()) == 3)
-    sent = []
-    with monkeypatch.context() as patch:
-        patch.setattr(PeerLink, "send_if_writable", lambda link, frame: sent.append(link.target.id))
-        for node in (2, 3):
-            one.send_notes(node, Notes(0.0))
-    assert sent == [2]

@@ -13,7 +13,7 @@ from compat.release import (
     command,
     export_release,  # noqa: F401
 )
-from harness.members import edit_members, exit_code, read_keys, restart, settled, until_logged, write_keys
+from harness.members import edit_members, read_keys, settled, until_logged, write_keys
 from harness.waiting import until_status
 
 import paxoskv
@@ -107,19 +107,6 @@ async def test_a_dead_node_is_replaced_in_the_restart_that_upgrades(release, clu
     await check_members(cluster, expected, without=[1])
 
 
-@pytest.mark.parametrize("mode", ["raft"])
-async def test_one_upgraded_node_applies_an_edit_while_the_others_run_the_release(release, cluster, expected):
-    start_released(release, cluster, 2, 3)
-    edit_members(cluster, replacing=[3], same_address=False)
-    await restart(cluster, 1)
-    async with paxoskv.connect(cluster.endpoints[0], discover=False) as kv:
-        await settled(kv, 1, 2, 3)
-        assert await read_keys(kv) == expected
-    cluster.start(4)
-    assert await exit_code(cluster, 3) == 0
-    await check_members(cluster, expected, without=[1])
-
-
 @pytest.mark.parametrize("cluster", [5], indirect=True)
 @pytest.mark.parametrize(("mode", "is_pinned"), [("raft", False), ("paxos", True)], ids=["unpinned", "pinned"])
 async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluster, expected, is_pinned):
@@ -130,7 +117,8 @@ async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluste
     await asyncio.to_thread(release.run, command("wait_until_ready", *cluster.endpoints[1:]))
     async with paxoskv.connect(cluster.endpoints[1:]) as kv:
         expected = await write_keys(kv, 2 * len(expected))
-    cluster.start(1)
+    cluster.stop_all()
+    cluster.start_all()
     assert (await check_members(cluster, expected, without=[2, 3])).epoch == 0
 
 

@@ -13,6 +13,7 @@ from harness.wrong_clocks import adjustable_clocks
 import paxoskv.sync
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.server.peers.clocks import Clocks
+from paxoskv.wire.clock import ClockReport, Echo, Estimate
 
 HOUR_S = 3600
 
@@ -42,7 +43,10 @@ class Host:
         for _ in range(2 * seconds):
             self.now_s += 0.5
             for peer in peers:
-                clocks.record_heartbeat(peer, int(1000 * (5000 + self.now_s)), None)
+                # The peer has the right time, and answers at once.
+                time_ms, (_, asked) = int(1000 * (5000 + self.now_s)), clocks.report_for(peer)
+                echo, estimate = Echo(asked.request, asked.monotonic_ms), Estimate(time_ms, time_ms, time_ms, 3)
+                clocks.record_heartbeat(peer, time_ms, ClockReport(0, 0, time_ms, echo, estimate))
             clocks.check(has_quorum=True)
 
 
@@ -56,8 +60,7 @@ def test_a_step_has_no_effect_and_is_logged_once_and_a_pause_is_not():
     assert clocks.expiry_ms() == 5_162_000
     assert clocks.awaits_time()
     host.run(clocks, 3)
-    # These peers send no echo, so the upper bound includes an assumed delay.
-    assert clocks.status() == {"known": True, "time_ms": pytest.approx(5_165_250, abs=250), "offset_s": 60}
+    assert clocks.status() == {"known": True, "time_ms": 5_165_000, "offset_s": 60}
     assert clocks.expiry_ms() == 5_165_000
     host.error_s = 0
     host.run(clocks, 1)
@@ -81,17 +84,6 @@ def test_a_node_waits_for_the_time_after_a_long_recovery():
     assert clocks.awaits_time()
     clocks.report_for(2)
     assert clocks.awaits_time()
-
-
-def test_a_node_waits_for_the_time_when_it_first_hears_an_older_release():
-    host = Host()
-    clocks = Clocks(host)
-    host.run(clocks, 3, peers=())
-    host.now_s += 1
-    clocks.record_heartbeat(2, host.wall_ms(), None)
-    assert clocks.awaits_time()
-    host.run(clocks, 1, peers=[2])
-    assert clocks.knows_time()
 
 
 def test_a_wrong_system_clock_changes_no_ttl_and_is_reported(tmp_path, monkeypatch):

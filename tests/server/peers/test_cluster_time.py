@@ -28,8 +28,6 @@ class Machine:
     """The monotonic clock at the start of the run."""
     rate: float = 1
     system_rate: float = 1
-    is_old: bool = False
-    """Sends heartbeats without a report."""
     sends_estimate: bool = True
     """Release 0.2.0 does not."""
     paused_until: float = 0
@@ -139,11 +137,10 @@ class Network:
 
     def _check(self, machine, is_observed=True):
         """A node expires keys at any moment, but reads its clocks before it sets a TTL."""
-        if not machine.is_old:
-            self.earliest = max(self.earliest, self._expiry_error(machine))
-            if is_observed and machine.time.is_known:
-                self.worst = max(self.worst, abs(self._error(machine)))
-                self.shortest = max(self.shortest, -self._error(machine))
+        self.earliest = max(self.earliest, self._expiry_error(machine))
+        if is_observed and machine.time.is_known:
+            self.worst = max(self.worst, abs(self._error(machine)))
+            self.shortest = max(self.shortest, -self._error(machine))
 
     def _tick(self, number):
         self._send(number)
@@ -161,7 +158,7 @@ class Network:
             if peer != number and other.time and not {number, peer} & self.cut and (number, peer) not in self.cut_links:
                 arrival = max(self.now + self.rng.uniform(*self.delay), other.arrivals.get(number, 0) + 0.001)
                 other.arrivals[number] = arrival
-                report = None if machine.is_old else machine.time.report_for(peer)
+                report = machine.time.report_for(peer)
                 if not machine.sends_estimate:
                     report = msgspec.structs.replace(report, estimate=None)
                 self._at(arrival, self._receive, peer, other.time, number, int(system_ms), report)
@@ -175,7 +172,7 @@ class Network:
             time.observe(*self._read(machine))
             must_answer = time.record(sender, system_ms, report)
             self._check(machine)
-            if not machine.is_old and (must_answer or time.request != request):
+            if must_answer or time.request != request:
                 self._send(number)
 
 
@@ -426,14 +423,6 @@ def test_a_slow_clock_does_not_mistake_the_hold_of_an_old_echo_for_a_short_delay
     assert network.shortest < 1.5 * SLACK_MS
 
 
-def test_a_fast_node_reports_no_time_that_release_0_2_0_would_catch_up_with():
-    network = settled(0, 0, 0, down=[3])
-    network.drift(2, 0.08)
-    for _ in range(50):
-        network.run(170)
-        assert network.machines[2].time.report_for(1).cluster_ms <= EPOCH + network.now
-
-
 def test_an_isolated_node_stops_setting_ttls_and_resumes_when_it_hears_one_peer():
     network = settled(0, 0, 0)
     network.stop(3)
@@ -602,20 +591,6 @@ def test_a_machine_whose_clocks_both_stopped_catches_up_with_its_peers(size, dow
         assert network.earliest < 5
 
 
-@pytest.mark.parametrize("error", [HOUR, -HOUR])
-def test_peers_of_an_older_release_outvote_a_wrong_clock(error):
-    network = Network(error, 0, 0)
-    network.machines[2].is_old = network.machines[3].is_old = True
-    network.run(1000)
-    network.pause(1, 10_000)
-    network.run(12_000)
-    network.stop(3)
-    network.machines[1].error += 2 * HOUR
-    network.run(2500)
-    assert network.errors()[0] == 0
-    assert network.worst < 1000
-
-
 @DRIFTS
 def test_a_drifting_node_whose_only_peer_sends_no_bounds_cuts_no_ttl_short(drift):
     network = Network(0, 0, 0)
@@ -779,13 +754,6 @@ MUTANTS = {
     Mutant("a long hold is measured exactly", "T6", TIME + "report_for", "_PAUSE_MS", "inf"): (
         test_a_slow_clock_does_not_mistake_the_hold_of_an_old_echo_for_a_short_delay
     ),
-    Mutant(
-        "older peers are told a time with slack",
-        "T5",
-        TIME + "report_for",
-        "earliest_ms if",
-        "self.earliest_ms(now) if",
-    ): (test_a_fast_node_reports_no_time_that_release_0_2_0_would_catch_up_with),
     Mutant("old bounds are forgotten", "T6", TIME + "_update_bounds", ".narrowed(self._bounds)", ""): (
         test_an_isolated_node_stops_setting_ttls_and_resumes_when_it_hears_one_peer
     ),

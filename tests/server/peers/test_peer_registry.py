@@ -121,12 +121,14 @@ def test_a_ticket_admits_only_one_database(known):
         known.check(hello(4, ticket="ticket", storage_uuid="recreated"))
 
 
-@pytest.mark.parametrize("names", [("peer_sightings", "peer_commits"), ("peer_commits",)], ids=["current", "0.3.0"])
-def test_an_old_copy_is_still_refused_after_a_restart(known, names):
+@pytest.mark.parametrize("writer", ["current", "0.3.0"])
+def test_an_old_copy_is_still_refused_after_a_restart(known, writer):
     meet(known, hello(2))
     known.record_heartbeat(2, 5, votes=True, founder=True)
     stored = evidence.to_metadata(OWN.starts, known.sightings)
-    restarted = PeerRegistry(OWN, {}, (), evidence.load_sightings({name: stored[name] for name in names}, {}))
+    if writer == "0.3.0":
+        stored = {"peer_commits": f"[[2, {hello(2).process_nonce}, 5]]"}
+    restarted = PeerRegistry(OWN, {}, (), evidence.load_sightings(stored, {}))
     restarted.check(hello(2))
     with pytest.raises(ProtocolError, match="has lost votes"):
         restarted.check(hello(2, incarnation=2, process_nonce=7, commits=4))
@@ -137,24 +139,6 @@ def test_a_late_heartbeat_does_not_lower_the_known_commits(known):
     for commits in (5, 3):
         known.record_heartbeat(2, commits, votes=True, founder=True)
     assert known.reported_commits(2) == 5
-
-
-@pytest.mark.parametrize(
-    ("refusal", "is_evidence"),
-    [
-        ("node 2 has lost votes: its disk had 9 commits and was started with 4. It was restored from a copy", True),
-        ("node 3 has lost votes: its disk had 9 commits and was started with 4. It was restored from a copy", False),
-        ("node 2 has lost votes: its disk had 9 commits and was started with 3. It was restored from a copy", False),
-        ("node 2 has already connected as incarnation 6, and claims 5 now: either it is started twice, or", True),
-        ("node 2 has already connected as incarnation 6, and claims 4 now: either it is started twice, or", False),
-        ("node 2 has already connected as incarnation 5, and claims 5 now: either it is started twice, or", False),
-        ("node 2 is started twice: another process connected as incarnation 6 while the one of incarnation 5", False),
-        ("node 2 has a different disk from the one this cluster knows (storage a, not b).", False),
-        ("node 2 belongs to cluster 'node 2 has lost votes: its disk had 9 commits and was started with 4.'", False),
-    ],
-)
-def test_the_text_of_an_earlier_release_counts_only_if_it_is_about_this_process(refusal, is_evidence):
-    assert bool(evidence.find_loss_in_text(2, Start(5, 77, 4), refusal)) == is_evidence
 
 
 def test_a_restart_does_not_hide_the_loss_of_a_disk_whose_list_of_starts_is_full() -> None:
@@ -173,3 +157,17 @@ def test_a_restart_does_not_hide_the_loss_of_a_disk_whose_list_of_starts_is_full
     starts = start(STARTS_MAX + 2, commits=60)
     assert len(starts) == STARTS_MAX, "a handshake has room for a limited number"
     assert "started with 40" in evidence.find_loss(starts, 60, seen)
+
+
+def test_the_counts_that_an_old_release_has_stored_do_not_override_later_sightings(known):
+    meet(known, hello(2))
+    stored = {"peer_commits": "[[2, 1, 1]]"} | evidence.to_metadata(OWN.starts, known.sightings)
+    assert evidence.load_sightings(stored, {}) == known.sightings
+
+
+def test_a_copy_that_was_refused_before_an_upgrade_stays_refused_however_much_it_has_written(known):
+    meet(known, hello(2))
+    known.sightings[2] = replace(known.sightings[2], copy_incarnation=2)
+    with pytest.raises(ProtocolError, match="outdated at incarnation 2"):
+        known.check(hello(2, incarnation=3, process_nonce=7, commits=100))
+    known.check(hello(2, incarnation=3, process_nonce=7, commits=100, earlier_starts=hello(2).starts))

@@ -1,14 +1,12 @@
 """A frame that is damaged between two nodes costs a connection, and nothing else."""
 
 import asyncio
-from unittest import mock
 
 import pytest
 from harness.rules import Rules
 from msgspec.structs import replace
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.peers.peers import Peers
 from paxoskv.sim.system.network import flip_bit
 from paxoskv.sim.system.nodes import PEER_PORT
 from paxoskv.wire import client, framing, peer
@@ -39,7 +37,9 @@ def is_connected(stage):
     return all(server.node and len(server.node.peers.reachable()) == 3 for server in stage.cluster.servers)
 
 
-@rules.catches("checksums", "not offered", "server.peers.peers:Peers.__init__", ", CHECKSUMS)", ")", "paxos")
+@rules.catches(
+    "checksums", "not compared", "wire.checksums:CheckedFrameBuffer.feed", "crc32(body) != checksum", "False", "paxos"
+)
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_damaged_value_reaches_no_replica(mode):
     async def script(stage, _):
@@ -74,7 +74,6 @@ def test_a_damaged_handshake_is_repeated(text, bit, within_s):
         damage_once(stage, text, bit, node=1)
         await stage.until(lambda: is_connected(stage), within_s)
         assert not stage.world.network.damage
-        assert all(link._connection._has_checksums for link in stage.server(1).node.peers.links.values())
 
     run(script)
 
@@ -94,46 +93,6 @@ def test_a_link_that_keeps_damaging_frames_is_logged_once_and_redialed_at_a_limi
         assert "corrupt frame" in stage.log(3)
 
     run(script)
-
-
-def node_1_without_checksums():
-    hello = Peers.hello
-
-    def older_hello(self):
-        own = hello(self)
-        return replace(own, capabilities=tuple(each for each in own.capabilities if (each, own.node) != (CHECKSUMS, 1)))
-
-    return mock.patch.object(Peers, "hello", older_hello)
-
-
-def test_a_damaged_result_table_from_an_earlier_release_does_not_end_its_receiver():
-    async def script(stage, _):
-        damage_once(stage, b"\x92\x81\xc4\x10", 2)  # The start of a table with one result.
-        async with stage.through(1) as first, stage.through(3) as third:
-            await first.incr("n")
-            await asyncio.sleep(1)
-            assert not stage.world.network.damage
-            assert (await third.incr("n")).value == 2
-
-    with node_1_without_checksums():
-        run(script)
-
-
-@rules.catches("V3", "one figure is final", "server.peers.listener:PeerConnection._confirm_commits", "min(", "max(")
-def test_one_damaged_heartbeat_of_an_earlier_release_marks_no_node():
-    async def script(stage, kv):
-        await kv.put("k", "v")
-        await asyncio.sleep(1.5)
-        peers = stage.server(1).node.peers
-        heartbeat = stage.server(3).node.peers.heartbeats[1]
-        assert heartbeat.commits == peers._storage.boundary()
-        peers.links[3].send_if_writable(framing.pack(replace(heartbeat, commits=heartbeat.commits ^ 64)))
-        await asyncio.sleep(0.01)
-        await stage.restart(3)
-        await stage.until(lambda: is_connected(stage))
-
-    with node_1_without_checksums():
-        run(script)
 
 
 def test_a_clock_reading_that_could_not_be_echoed_does_not_end_its_recipient():

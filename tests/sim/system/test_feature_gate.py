@@ -29,13 +29,13 @@ IGNORES_ABSENT_MEMBER = Mutant(
 
 @pytest.fixture
 def older(monkeypatch):
-    """The ids of the nodes that start as an older release."""
+    """The ids of the nodes that start without most features, as the previous release does without a new one."""
     nodes, initialize = set(), ClusterState.__init__
 
     def start(state, context, *arguments):
         initialize(state, context, *arguments)
         if context.id in nodes:
-            state.capabilities = features.BASELINE
+            state.capabilities = (*features.BASELINE, features.OLDEST_PEER_FEATURE)
 
     monkeypatch.setattr(ClusterState, "__init__", start)
     return nodes

@@ -5,6 +5,7 @@ The simulator fails any run in which a drive is marked that was not restored fro
 
 import asyncio
 import contextlib
+import json
 from dataclasses import replace
 
 import pytest
@@ -15,14 +16,11 @@ from msgspec import structs
 from paxoskv.core.address import Address
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.lost_votes import LostVotes
-from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.peers import evidence
-from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.quarantine import HOLD_S_MAX
 from paxoskv.sim.system.nodes import CLIENT_PORT, PEER_PORT
 from paxoskv.wire import framing, peer
 from sim.system.scripted import run
-from sim.system.test_lagging import ask
 
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 rules = Rules()
@@ -281,55 +279,6 @@ def test_a_voter_whose_id_has_voted_with_another_disk_is_marked(mode):
     run(script, mode)
 
 
-@contextlib.contextmanager
-def as_earlier_release(*nodes):
-    """These nodes send neither starts nor sightings, and draw no conclusions from those of others."""
-    hello_for, examine, on_refused, pack_goodbye = (
-        Peers.hello_for,
-        Peers._examine_own_disk,
-        Peers.on_refused,
-        peer.pack_goodbye,
-    )
-
-    def old_hello(self, node):
-        hello = hello_for(self, node)
-        return structs.replace(hello, earlier_starts=(), sighting=None) if hello.node in nodes else hello
-
-    def old_goodbye(error, witness, with_kind):
-        return pack_goodbye(error) if witness and witness.node in nodes else pack_goodbye(error, witness, with_kind)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Peers, "hello_for", old_hello)
-        patch.setattr(Peers, "_examine_own_disk", lambda self, *a: self._context.id in nodes or examine(self, *a))
-        patch.setattr(Peers, "on_refused", lambda self, *a: self._context.id in nodes or on_refused(self, *a))
-        patch.setattr(peer, "pack_goodbye", old_goodbye)
-        yield
-
-
-@both_modes
-def test_the_refusal_of_an_earlier_release_is_evidence(mode):
-    with as_earlier_release(1):
-        run(restored_majority, mode)
-
-
-async def refusal_stays(stage, _):
-    images = take_images(stage, 2, 3)
-    await write(stage, "new")
-    restore(stage, images)
-    await asyncio.sleep(3)
-    await write(stage, "forked", through=2, rounds=5)
-    await stage.restart(1, 2, 3)
-    await asyncio.sleep(5)
-    assert stage.server(1).node.peers.reachable() == [1]
-    assert not check_stop(await ask(stage), [1]).safe
-
-
-@both_modes
-def test_a_witness_keeps_refusing_restored_nodes_of_an_earlier_release(mode):
-    with as_earlier_release(2, 3):
-        run(refusal_stays, mode)
-
-
 # The window before the witness is heard.
 
 
@@ -562,8 +511,11 @@ def test_the_latest_disk_is_accepted_after_an_outdated_one_was_tried_during_an_u
         await write(stage, "new")
         await stage.stop(1, 2, 3)
         for database in (outdated[3].database, *[server.drive.database for server in stage.cluster.servers]):
-            # Earlier releases store neither.
-            database.metadata = {k: v for k, v in database.metadata.items() if k not in ("starts", "peer_sightings")}
+            # Releases up to 0.3.0 store no starts, and only a part of each sighting.
+            sightings = evidence.load_sightings(database.metadata, {})
+            counts = json.dumps([(node, seen.nonce, seen.commits) for node, seen in sightings.items()])
+            kept = {k: v for k, v in database.metadata.items() if k not in ("starts", "peer_sightings")}
+            database.metadata = kept | {"peer_commits": counts}
         latest = take_images(stage, 3)
         await stage.start(1, 2)
         restore(stage, outdated)
@@ -870,15 +822,13 @@ MUTANTS = [
         resumed_after_restart,
     ),
     (Mutant("votes are not held", "V4", _PEERS + "on_messages", "self._quarantine.is_over", "True"), distant_witness),
-    (Mutant("a refusal wears off", "V2", _REGISTRY + "_find_loss", "if 0 < seen", "if 0 > seen"), refusal_stays),
 ]
 
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("mutant", "script"), MUTANTS, ids=[mutant.name for mutant, _ in MUTANTS])
 def test_the_scripts_catch_a_mutant(mutant, script):
-    earlier = (2, 3) if script is refusal_stays else ()
-    with planted(mutant), as_earlier_release(*earlier), pytest.raises(AssertionError):
+    with planted(mutant), pytest.raises(AssertionError):
         run(script, "raft" if script is short_log else "paxos")
 
 

@@ -277,7 +277,7 @@ TRIAL_CASES = [
         ),
         (
             "frames have no checksum",
-            {"server.peers.peers:Peers.__init__": (", CHECKSUMS)", ")")},
+            {"wire.checksums:CheckedFrameBuffer.feed": ("crc32(body) != checksum", "False")},
             (*SAFETY, "exception"),
             "flipped-bits",
             ("paxos",),

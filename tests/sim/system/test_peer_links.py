@@ -10,10 +10,8 @@ from harness.rules import Rules
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.survey import assess, view_of
-from paxoskv.server.peers import peers
 from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.world import new_client
-from paxoskv.wire import peer
 from sim.system.faults import break_links, leader_of, pause, seen_by
 from sim.system.scripted import run
 
@@ -46,7 +44,16 @@ def forget_peer_connections(stage):
         stage.forget_connections(node, other)
 
 
-@catches("progress", "no second dial", f"{LINK}_wait_until_lost", "not connection.has_receipts", "True", "paxos", 0, [])
+@catches(
+    "progress",
+    "no second dial",
+    f"{LINK}_replace_when_stalled",
+    "self._stall_s - connection.stalled_s()",
+    "1",
+    "paxos",
+    0,
+    [],
+)
 @MODES
 @pytest.mark.parametrize("idle_s", [0.0, 0.3])
 def test_service_returns_soon_after_a_nat_forgets_all_peer_connections(mode, idle_s, warnings):
@@ -100,25 +107,6 @@ def test_a_round_trip_above_the_stall_time_loses_no_connection(warnings):
         await asyncio.sleep(10)
         assert not warnings
 
-    run(script)
-
-
-def test_a_node_without_receipts_is_sent_none_and_is_still_reconnected(monkeypatch, warnings):
-    hello = peers.Peers.hello
-
-    def older_hello(self):
-        own = hello(self)
-        return peers.replace(own, capabilities=tuple(each for each in own.capabilities if each != peer.RECEIPTS))
-
-    async def script(stage, kv):
-        warnings.clear()
-        await asyncio.sleep(6)
-        links = [link for server in stage.cluster.servers for link in server.node.peers.links.values()]
-        assert (warnings, {link._connection.delivered_bytes for link in links}) == ([], {0})
-        forget_peer_connections(stage)
-        await kv.put("k", "v", timeout=10)
-
-    monkeypatch.setattr(peers.Peers, "hello", older_hello)
     run(script)
 
 

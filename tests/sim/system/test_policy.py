@@ -1,6 +1,6 @@
-"""Every constant of the client's failure policy names a trial, which fails without that constant.
+"""Every constant of the client's failure policy names a test, which fails without that constant.
 
-This file also has the trials on a simulated cluster that belong to no other file.
+This file also has such tests on a simulated cluster that belong to no other file.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from paxoskv.core.errors import OutcomeUnknown, Unavailable
 from sim.system import test_busy_keys, test_slow_or_dead, test_standbys, test_throttling
 from sim.system.scripted import run
 
-# For each constant: the value that switches its rule off, and then the arguments of its trial.
+# For each constant: the value that switches its rule off, and then the arguments of its test.
 NEUTRAL = {
     "_DELAYS_S_MIN": [(0, 0, 0, 0)],
     "_LATENCY_S_FIRST": [0, 5],
@@ -84,30 +84,30 @@ REQUEST_CLASSES = {"WRITE", "READ", "SCAN", "TRANSACTION"}
 CONSTANTS = [name for name in vars(policy) if name.isupper() and name not in REQUEST_CLASSES]
 
 
-def trial_of(constant):
+def named_test(constant):
     """Return the test that the constant's docstring names."""
     [docstring] = re.findall(rf'^{constant}: [^\n]*\n"""(.*?)"""', inspect.getsource(policy), re.MULTILINE | re.DOTALL)
-    [name] = re.findall(r"Trial: (\w+)", docstring)
+    [name] = re.findall(r"Test: (\w+)", docstring)
     modules = modelled, test_health, test_resends, test_busy_keys, test_slow_or_dead, test_standbys, test_throttling
-    [trial] = [names[name] for names in (globals(), *map(vars, modules)) if name in names]
-    return trial
+    [test] = [names[name] for names in (globals(), *map(vars, modules)) if name in names]
+    return test
 
 
-def test_every_constant_names_a_trial():
+def test_every_constant_names_a_test():
     assert set(CONSTANTS) == set(NEUTRAL)
-    assert all(map(trial_of, CONSTANTS))
+    assert all(map(named_test, CONSTANTS))
 
 
 @pytest.mark.parametrize("constant", NEUTRAL)
-def test_a_constants_trial_fails_without_it(constant, monkeypatch):
-    trial, usual = trial_of(constant), getattr(policy, constant)
+def test_a_constants_test_fails_without_it(constant, monkeypatch):
+    test, usual = named_test(constant), getattr(policy, constant)
     neutral, *arguments = NEUTRAL[constant]
     for name, module in list(sys.modules.items()):
         is_user = module is policy or (name.startswith("paxoskv.client.") and not constant.startswith("_"))
         if is_user and vars(module).get(constant) is usual:
             monkeypatch.setattr(module, constant, neutral)
     with pytest.raises(AssertionError) as failure:
-        trial(*arguments)
+        test(*arguments)
     # The simulator reports any exception as a failed assertion. A value that only crashes the client proves nothing.
     assert not re.search(r"(Type|Value|Overflow|ZeroDivision|Attribute|Index)Error", str(failure.value))
 

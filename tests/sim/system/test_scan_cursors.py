@@ -6,8 +6,6 @@ import contextlib
 import pytest
 
 from paxoskv.core.address import Address
-from paxoskv.server.peers import peers
-from paxoskv.server.peers.cursor_exchange import CursorExchange
 from sim.system.scripted import run
 
 KEYS = [b"key%02d" % number for number in range(20)]
@@ -89,17 +87,3 @@ def test_a_silent_peer_delays_the_refusal_of_a_cursor_only_briefly(mode):
             assert (await page(stage, 2, cursor + 1)).startswith(b"-CLUSTERDOWN")
 
     run(script, mode)
-
-
-def test_nodes_without_the_capability_are_sent_no_cursor_messages(mode, monkeypatch):
-    received = []
-    monkeypatch.setattr(peers, "SCAN_CURSORS", "another-capability")
-    monkeypatch.setattr(CursorExchange, "receive", lambda *arguments: received.append(arguments))
-
-    async def script(stage, kv):
-        cursor = await begin(stage, kv)
-        assert (await page(stage, 2, cursor)).startswith(b"-CLUSTERDOWN")
-        assert await finish(stage, [1], cursor) == KEYS
-
-    run(script, mode)
-    assert not received

@@ -410,7 +410,9 @@ def test_two_hosts_that_are_told_together_take_turns_as_wholes(gap_s):
 GATE, RULE = "paxoskv.server.lifecycle.stop_gate:StopGate.", "a stop costs no quorum"
 MUTANTS = {
     Mutant("tickets are ignored", RULE, GATE + "_goes_first", "peer.stop_ticket != 0", "False"): stop_together,
-    Mutant("no peer has to confirm", RULE, GATE + "_has_confirmed", "is None", "is not None"): freeze_a_peer,
+    Mutant(
+        "no peer has to confirm", RULE, GATE + "_has_confirmed", "(peer.stop_clock or 0) >=", "2**62 >="
+    ): freeze_a_peer,
     Mutant("any loss of the quorum counts", RULE, GATE + "_find_guarded_sets", "QUORUM_LOSS_S", "0.001"): (
         lose_quorum_briefly
     ),
