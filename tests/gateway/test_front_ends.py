@@ -112,7 +112,7 @@ def test_the_metrics_count_the_requests_of_both_apis_and_name_no_key(cluster, cl
         'request_duration_seconds_count{operation="get"}': 3,
     }
     names = {"info", "clients", "clients_max", "requests_in_flight", "resent_total", "node_up", "requests_total"}
-    names |= {f"request_duration_seconds_{part}" for part in ("bucket", "count", "sum")}
+    names |= {"redis_queued_bytes", *[f"request_duration_seconds_{part}" for part in ("bucket", "count", "sum")]}
     assert {name.partition("{")[0] for name in after if not name.startswith("process_")} == names
     assert any(name.startswith(f'info{{cluster="{cluster.config.cluster}",') for name in after)
     assert not any("secret" in name for name in after)

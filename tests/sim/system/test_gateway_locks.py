@@ -81,9 +81,9 @@ def test_a_waiter_that_disconnects_during_the_write_leaves_the_lock_free():
 @rules.catches(
     "G4",
     "the gateway renews",
-    "gateway.waits:GatewayServices.acquire_lock",
-    "Grant(*acquisition.hand_over())",
-    "acquisition.hold(bool) or Grant(acquisition.token, acquisition._value, 1)",
+    "client.internals:acquire_for_caller",
+    "(await lock._take_key(hands_over=True)).hand_over()",
+    "(held := await lock._take_key(hands_over=True)).hold(bool) or (held.token, held._value, 1)",
     "paxos",
 )
 @MODES

@@ -188,18 +188,21 @@ def test_input_that_flow_control_left_in_the_socket_is_refused_too():
 
 
 @MODES
-def test_commands_that_were_queued_in_the_node_are_refused_and_one_behind_them_runs(mode):
+@pytest.mark.parametrize(("read", "per_commit", "limit"), [("GETV", 1, 20), ("GET", 32, 200)])
+def test_commands_that_were_queued_in_the_node_are_refused_and_one_behind_them_runs(mode, read, per_commit, limit):
+    """GETV shares no commit. With GET, a commit has up to 32 of the 300 increments, so more run before the pause."""
+
     async def script(stage, kv):
         line = await Line.open(stage)
         for _ in range(2):  # Some wait for their key, some for room in the pipeline, and some to be parsed.
-            line.send(b"INCR n\r\nGET n\r\n" * 150)
+            line.send(f"INCR n\r\n{read} n\r\n".encode() * 150)
             await asyncio.sleep(0.01)
         with stage.paused(1):
             await asyncio.sleep(3.1)
             before = int((await kv.get("n")).value)
         line.write("fresh")
         await stage.until(lambda: line.received.endswith(b"+OK\r\n"))
-        assert int((await kv.get("n")).value) <= before + 1 < 20, "one may have started"
+        assert int((await kv.get("n")).value) <= before + per_commit < limit, "one commit may have started"
 
     run(script, mode)
 
