@@ -793,6 +793,7 @@ async def test_a_link_reconnects_after_silence_in_either_direction(
         transport, link._connection = await loop.create_connection(
             lambda: node.peers.links[2]._new_connection(), *server.getsockname()
         )
+        link._connection.stalled_s = lambda: 10.0  # No receipt confirms what it has sent.
         link.record_heartbeat(False)  # A node that resumes from a pause reads a stale heartbeat first.
         link.record_heartbeat(True)
         given_up_at = None

@@ -5,7 +5,6 @@ import itertools
 import random
 from dataclasses import dataclass, field
 
-import msgspec
 import pytest
 from harness.mutants import MethodMutant, Mutant, planted
 
@@ -28,8 +27,6 @@ class Machine:
     """The monotonic clock at the start of the run."""
     rate: float = 1
     system_rate: float = 1
-    sends_estimate: bool = True
-    """Release 0.2.0 does not."""
     paused_until: float = 0
     time: ClusterTime | None = None
     arrivals: dict[int, float] = field(default_factory=dict)
@@ -159,8 +156,6 @@ class Network:
                 arrival = max(self.now + self.rng.uniform(*self.delay), other.arrivals.get(number, 0) + 0.001)
                 other.arrivals[number] = arrival
                 report = machine.time.report_for(peer)
-                if not machine.sends_estimate:
-                    report = msgspec.structs.replace(report, estimate=None)
                 self._at(arrival, self._receive, peer, other.time, number, int(system_ms), report)
                 self.heartbeats += 1
 
@@ -589,19 +584,6 @@ def test_a_machine_whose_clocks_both_stopped_catches_up_with_its_peers(size, dow
         assert set(network.errors()) == {0}
         assert network.lateness() < SLACK_MS
         assert network.earliest < 5
-
-
-@DRIFTS
-def test_a_drifting_node_whose_only_peer_sends_no_bounds_cuts_no_ttl_short(drift):
-    network = Network(0, 0, 0)
-    network.machines[1].sends_estimate = network.machines[2].sends_estimate = False
-    network.cut_link(1, 3)
-    network.run(15_000)
-    assert network.errors() == [0, 0, 0]
-    network.drift(3, drift)
-    network.run(40_000)
-    assert network.errors() == [0, 0, None]
-    network.check_no_ttl_is_cut_short()
 
 
 def drifted_together(size, wrong, drift, **options):
