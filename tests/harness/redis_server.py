@@ -52,7 +52,7 @@ class Host:
         self.clock, self.access = self, AccessControl()
         self.resources = Resources(
             name="node",
-            log=Mock(),
+            log=Mock(warning=Mock(return_value=None)),  # The compiled build checks the result's type.
             pauses=Pauses(),
             output_budget=OutputBudget(256 << 20),
             cursors=Cursors(1, 1, 0, NoPeers()),
