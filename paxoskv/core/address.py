@@ -16,6 +16,14 @@ class Address(NamedTuple):
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
+    @property
+    def is_loopback(self) -> bool:
+        """Whether only this machine can connect. Any host name but `localhost` could point anywhere tomorrow."""
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return self.host.lower() == "localhost"
+
     @classmethod
     def parse(cls, text: str) -> "Address":
         """Parse `host:port` or `[ipv6]:port`, optionally as a tcp:// or redis:// URL. Raises ValueError."""

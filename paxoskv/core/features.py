@@ -22,6 +22,7 @@ ALL: Final = (
     *BASELINE,
     GROUPED_RESENDS,
     REPLICA_CHECKSUMS,
+    SCRIPT_RIGHTS,
     SHORT_ACCEPTS,
     STAGED_MOVES,
     TAKE_OVER,
@@ -30,8 +31,6 @@ ALL: Final = (
     WRITE_DIGESTS,
 )
 """The features that turn on by themselves."""
-ON_DEMAND: Final = (SCRIPT_RIGHTS,)
-"""These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""
 
 OLDEST_PEER_RELEASE: Final = "0.5.0"
 """A rolling upgrade starts from the previous release, so a node refuses peers that are older than this."""

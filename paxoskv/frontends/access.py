@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
+from paxoskv.core.address import Address, unmap
 from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.wire.security.passwords import PasswordHash
 from paxoskv.wire.security.users import Rights, User, UserTable
@@ -13,12 +14,21 @@ from paxoskv.wire.security.users import Rights, User, UserTable
 _ALL_RIGHTS: Final = Rights(True, (b"",), (b"",))
 _ALL_KEYS: Final = Rights(False, (b"",), (b"",))
 _REFRESH_WAIT_S: Final = 0.5
+NO_SCRIPT_RIGHT: Final = "this user may not run scripts until an admin runs `paxoskv user allow-scripts NAME`"
+NO_USERS_YET: Final = (
+    "the cluster has no users yet, so it serves only clients on its nodes' machines; run "
+    "`paxoskv user add NAME --admin` on one of those, or start the nodes with --insecure"
+)
 
 
 class AccessControl:
     """Shared by all sessions of a node. `server.auth.user_store` keeps it current."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_protected: bool = False) -> None:
+        self.is_protected = is_protected
+        """Whether only the cluster's own machines are served until it has users. TLS does not identify clients."""
+        self.peer_machines: dict[int, str] = {}
+        """The IP address of each peer that has shown its certificate."""
         self.table: UserTable | None = UserTable()
         """None if the cluster may have users that this node has never read."""
         self.valid_until = math.inf
@@ -73,6 +83,12 @@ class AccessControl:
         for session in self._sessions:
             session.update_rights()
 
+    def record_peer_machine(self, node: int, host: str) -> None:
+        """Count a peer's machine as the cluster's own, so that a command there can reach every node."""
+        if self.peer_machines.get(node) != host:
+            self.peer_machines[node] = host
+            self.install(self.table)
+
     async def refresh(self) -> bool:
         """Wait briefly for the latest table, and return whether the node has it. Otherwise the old one stays."""
         if not self.may_have_users():
@@ -95,14 +111,29 @@ class Session:
         """The cluster id that the client has pinned, if any."""
         self.user = ""
         self.is_authenticated = False
-        """True for every session while the cluster requires no login."""
+        """True for every session while the cluster requires no login, unless it awaits the first user."""
+        self.awaits_first_user = False
+        """Whether the client is refused because it is on another machine, and the cluster has no users."""
         self.is_admin = False
         self.may_run_scripts = False
         self.is_logging_in = False
         self.rights = Rights()
         self._access = access
         self._password: PasswordHash | None = None
+        self._local_address = ""
         self.update_rights()
+
+    def attach(self, transport: asyncio.BaseTransport) -> None:
+        """Take the client's address from its connection."""
+        self.address, self._local_address = [
+            unmap((transport.get_extra_info(name) or "?")[0]) for name in ("peername", "sockname")
+        ]
+        self.update_rights()
+
+    def _is_on_cluster_machine(self) -> bool:
+        """A connection to one of the machine's own addresses comes from that same address."""
+        own = (self._local_address, *self._access.peer_machines.values())
+        return self.address not in ("", "?") and (self.address in own or Address(self.address, 0).is_loopback)
 
     def log_in(self, user: str, password: PasswordHash) -> None:
         """Record that the client knows the password behind this hash."""
@@ -123,12 +154,14 @@ class Session:
         """Derive the rights from the current table."""
         table = self._access.table
         user = self.find_user(table) if table else None
+        is_guarded = self._access.is_protected and not self._access.has_users
+        self.awaits_first_user = is_guarded and not self._is_on_cluster_machine()
         if user is not None:
             self.is_authenticated = True
             self.rights = _ALL_RIGHTS if user.rights.admin else user.rights
         else:
             self.user = ""
-            self.is_authenticated = not self._access.requires_login
+            self.is_authenticated = not (self._access.requires_login or self.awaits_first_user)
             anonymous = _ALL_KEYS if self._access.has_users else _ALL_RIGHTS
             self.rights = anonymous if self.is_authenticated else Rights()
         self.is_admin = self.rights.admin

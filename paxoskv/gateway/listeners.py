@@ -11,7 +11,6 @@ therefore the only access control. Without an explicit option, it admits:
 import asyncio
 import contextlib
 import errno
-import ipaddress
 import os
 import socket
 import stat
@@ -51,20 +50,12 @@ def default_places(has_login: bool) -> tuple[Place, Place]:
     return _DEFAULT_SOCKETS if has_login else _DEFAULT_PORTS
 
 
-def is_loopback(address: Address) -> bool:
-    """Whether only this machine can connect. Another host name could point anywhere tomorrow."""
-    try:
-        return ipaddress.ip_address(address.host).is_loopback
-    except ValueError:
-        return address.host == "localhost"
-
-
 def check_exposure(option: str, place: Place, user: str, trusts_local_users: bool, trusts_network: bool) -> None:
     """Raise ConfigurationError if a listener admits more callers than the operator has allowed."""
     if isinstance(place, Path) or trusts_network:
         return
     rights = f"the rights of the user {user}" if user else "access to the cluster"
-    if not is_loopback(place):
+    if not place.is_loopback:
         raise ConfigurationError(
             f"{option} {place} would give {rights} to everyone who can reach that address, without a password or TLS; "
             "listen on 127.0.0.1 or a Unix socket, or add --trust-network"

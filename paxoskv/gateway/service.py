@@ -18,7 +18,7 @@ from paxoskv.frontends.redis.connection import RedisConnection
 from paxoskv.frontends.redis.session import Sessions
 from paxoskv.gateway.cluster import ClusterView
 from paxoskv.gateway.host import GatewayHost
-from paxoskv.gateway.listeners import OWNER_ONLY, Place, UnixListener, is_loopback
+from paxoskv.gateway.listeners import OWNER_ONLY, Place, UnixListener
 from paxoskv.gateway.waits import GatewayServices
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
 from paxoskv.server.monitoring.logs import Log
@@ -165,7 +165,7 @@ class Gateway:
             self._listeners.append(Port(place, accept, what, self._log))
         await self._listeners[-1].open()
         self._log.info(f"serving {what}", address=f"unix:{place.absolute()}" if isinstance(place, Path) else place)
-        if isinstance(place, Address) and not is_loopback(place):
+        if isinstance(place, Address) and not place.is_loopback:
             effect = "whoever reaches it has the gateway's rights, without a password or TLS"
             self._log.warning("listening beyond this machine", address=place, effect=effect)
 

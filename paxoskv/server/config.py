@@ -13,6 +13,7 @@ from paxoskv.core.units import parse_duration, parse_size
 from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, convert_table, parse_toml
 from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
 from paxoskv.wire.members import ApplyFile
+from paxoskv.wire.security.protection import REQUIRED
 
 if TYPE_CHECKING:
     from paxoskv.frontends.redis.atomic.process import Worker
@@ -97,6 +98,8 @@ class ClusterConfig:
     """Whether this is that copy, whose addresses of other nodes may be out of date."""
     election_s: float | None = None
     """Raft mode's election timeout, or None if the file sets none."""
+    is_insecure: bool = False
+    """Whether the file lets the nodes be open to the network."""
 
     def node(self, number: int) -> NodeConfig:
         """Return one node's settings. Raises ConfigurationError when it is not in the file."""
@@ -155,6 +158,8 @@ class Options:
     """With `--cache-bytes auto`: the memory of this host or its control group, which its nodes share."""
     script_worker: "Worker | None" = None
     """Evaluates Redis scripts and transactions in place of a child process. The simulator sets it."""
+    protection: str = REQUIRED
+    """Whether the node may be open to the network. `lifecycle.run` takes it from the data directory."""
 
     def with_entry(self, node: NodeConfig) -> "Options":
         """Fill in the options that were not given from the node's entry in cluster.toml."""
@@ -224,7 +229,16 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
     _check_distinct(nodes)
     by_id = {node.id: node for node in nodes}
     return ClusterConfig(
-        table.cluster, mode, table.epoch, limits, by_id, path, table.replicas or 0, document, election_s=election_s
+        table.cluster,
+        mode,
+        table.epoch,
+        limits,
+        by_id,
+        path,
+        table.replicas or 0,
+        document,
+        election_s=election_s,
+        is_insecure=table.insecure,
     )
 
 

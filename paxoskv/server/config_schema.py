@@ -29,6 +29,7 @@ class FileTable(Struct, forbid_unknown_fields=True):
     epoch: Annotated[int, Meta(ge=1, le=EPOCH_MAX)] = 1
     replicas: Annotated[int, Meta(ge=1, le=NODE_MAX)] | None = None
     election_timeout: float | str | None = None
+    insecure: bool = False
     limits: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
@@ -62,6 +63,7 @@ _EXPECTED = {
     "epoch": f"an integer from 1 to {EPOCH_MAX}",
     "replicas": f"an integer from 1 to {NODE_MAX}, such as replicas = 3",
     "election_timeout": 'a duration, such as election_timeout = "100ms"',
+    "insecure": "true or false, without quotes",
     "zone": 'a name of up to 64 letters, digits and . : / _ -, such as zone = "eu-west-1a"',
     "limits": "a table",
     "key_bytes_max": 'a size, such as 1024 or "1Ki"',

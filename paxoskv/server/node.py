@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import msgspec
 
-from paxoskv.core import features
 from paxoskv.core.build import BUILD
 from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
@@ -25,6 +24,7 @@ from paxoskv.server.admin.restore_calls import RestoreCalls
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.storage_calls import StorageCalls
 from paxoskv.server.admin.user_calls import UserCalls
+from paxoskv.server.auth.exposure import Exposure
 from paxoskv.server.auth.user_store import UserStore
 from paxoskv.server.clients.lock_waiters import LockWaiters
 from paxoskv.server.clients.port import Clients
@@ -82,7 +82,10 @@ class Node:
         self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.restore = RestoreState(context, self.dispatcher)
-        self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore, self.cluster, self.clients)
+        self.exposure = Exposure(context, self.dispatcher.access)
+        self.monitor = Monitor(
+            context, storage, self.driver, self.peers, self.restore, self.cluster, self.clients, self.exposure
+        )
         MemberCalls(context, storage, self.cluster, self.members, self.dispatcher.execute).register(
             self.dispatcher.calls
         )
@@ -235,12 +238,7 @@ class Node:
             "cluster_id": self.cluster.id or None,
             "mode": context.config.mode,
             "build": BUILD,
-            # `paxoskv status` reports a capability that is not enabled as an unfinished upgrade.
-            "capabilities": [
-                name
-                for name in self.cluster.capabilities
-                if name not in features.ON_DEMAND or name in self.cluster.features
-            ],
+            "capabilities": list(self.cluster.capabilities),
             "features": list(self.cluster.features),
             "epoch": context.config.epoch,
             "state": "refused" if refusal else "joining" if self.peers.is_joining else "ready",

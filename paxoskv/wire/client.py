@@ -244,6 +244,8 @@ class NodeHello(Extensible, frozen=True):
     """The node's wall clock when it sent this message."""
     address_digest: int = 0
     """Identifies the client addresses in that map, which can change within an epoch. Older nodes do not send it."""
+    is_protected: bool = False
+    """Whether the node refuses to be open to the network. A new node of its cluster adopts this."""
 
 
 def address_digest(members: Sequence[Member]) -> int:

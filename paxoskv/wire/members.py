@@ -170,6 +170,8 @@ class JoinRequest(Struct, frozen=True):
     """Replace the member that has the candidate's peer address, if there is one."""
     cluster: str = ""
     """The name in the candidate's cluster.toml, if it has one."""
+    is_exposed: bool = False
+    """The candidate would listen beyond loopback without TLS or `--insecure`, which only an open cluster allows."""
 
 
 class Admission(Struct, frozen=True):
@@ -184,6 +186,8 @@ class Admission(Struct, frozen=True):
     features: tuple[str, ...]
     founders: tuple[int, ...]
     cluster_map: bytes
+    is_protected: bool = False
+    """Whether the admitting node refuses to be open to the network. The new member adopts this."""
 
 
 class JoinReply(Struct, frozen=True):

@@ -30,7 +30,7 @@ from paxoskv.wire.vitals import Vitals
 MessageT = TypeVar("MessageT")
 
 VERSIONS: Final = VersionRange(10, 10)
-CAPABILITIES: tuple[str, ...] = (*features.ALL, *features.ON_DEMAND)
+CAPABILITIES: tuple[str, ...] = features.ALL
 """The optional cluster features that this release supports; see `server.membership.cluster_state`."""
 RECEIPTS: Final = "receipts"
 """The capability of a node that sends and understands `Receipt` and `Padding`. Release 0.5.0 checks for it."""

@@ -20,7 +20,6 @@ GRANT: Final = "user.grant"
 REVOKE: Final = "user.revoke"
 ALLOW_SCRIPTS: Final = "user.allow-scripts"
 DENY_SCRIPTS: Final = "user.deny-scripts"
-"""A call of its own, because an older node refuses an unknown call but ignores an unknown field."""
 REQUIRE_LOGIN: Final = "user.require-login"
 IS_LOGIN_REQUIRED: Final = "user.is-login-required"
 
@@ -40,3 +39,5 @@ class UserChange(Struct, frozen=True):
     allow_anonymous: bool = False
     change_id: int = field(default_factory=lambda: secrets.randbits(63))
     """Lets the cluster recognize a resent call."""
+    scripts: bool = False
+    """Whether a new user may run Lua."""

@@ -26,6 +26,10 @@ class Condition(Struct):
     """From when the certificate counts as expiring. Releases up to 0.4.0 do not report this."""
     certificate_rejected: bool = False
     """The files in the TLS directory have failed validation."""
+    protection: str = ""
+    """One of `wire.security.protection`."""
+    exposed_without: tuple[Annotated[str, Meta(pattern=r"\A[A-Za-z]{1,16}\Z")], ...] = ()
+    """Which of "TLS" and "users" it lacks, if it listens beyond loopback."""
     restore_unfinished: bool = False
     lacks_keys: bool = False
     """A move has finished without this node, which is still copying its slots."""

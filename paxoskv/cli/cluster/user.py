@@ -57,12 +57,19 @@ def _rights_options(command: F) -> F:
 @user.command(short_help="Add a user.")
 @_rights_options
 @click.option(
+    "--scripts",
+    is_flag=True,
+    help="The right to run Lua scripts, which --admin includes. Scripts run under the node's operating system account.",
+)
+@click.option(
     "--allow-anonymous",
     is_flag=True,
     help="With the first user: let clients without a login use all keys until `paxoskv user require-login`.",
 )
 @_change_options
-def add(name: str, admin: bool, read: Prefixes, write: Prefixes, allow_anonymous: bool, **options: Any) -> None:
+def add(
+    name: str, admin: bool, read: Prefixes, write: Prefixes, scripts: bool, allow_anonymous: bool, **options: Any
+) -> None:
     """Add a user. The password comes from a prompt, or from the first line of standard input.
 
     \b
@@ -70,7 +77,8 @@ def add(name: str, admin: bool, read: Prefixes, write: Prefixes, allow_anonymous
         paxoskv user add root --admin
         paxoskv user add shop --read shop/ --write shop/ < password.txt
     """
-    _change(wire.ADD, wire.UserChange(name, _read_password(), _rights(admin, read, write), allow_anonymous), **options)
+    change = wire.UserChange(name, _read_password(), _rights(admin, read, write), allow_anonymous, scripts=scripts)
+    _change(wire.ADD, change, **options)
 
 
 @user.command("require-login", short_help="End anonymous access.")
@@ -187,10 +195,12 @@ def deny_scripts(name: str, **options: Any) -> None:
     _change(wire.DENY_SCRIPTS, wire.UserChange(name), **options)
 
 
-@user.command("allow-scripts", short_help="Let a user run Lua scripts again.")
+@user.command("allow-scripts", short_help="Let a user run Lua scripts.")
 @_change_options
 def allow_scripts(name: str, **options: Any) -> None:
-    """Undo `paxoskv user deny-scripts`. A new user may run scripts.
+    """Give a user the right to run Lua scripts, on open connections too.
+
+    Scripts run under the node's operating system account, so give this right only to users whom you trust with that.
 
     \b
     Examples:
@@ -217,7 +227,9 @@ def _describe(rights: wire.ListedRights) -> str:
     parts = ["admin"] if rights.admin else []
     for right, prefixes in (("read", rights.read), ("write", rights.write)):
         parts += [f"{right} {prefix!r}" if prefix else f"{right} all keys" for prefix in _texts(prefixes)]
-    return (", ".join(parts) or "no rights") + ("" if rights.may_run_scripts else ", no scripts")
+    if rights.may_run_scripts != rights.admin:
+        parts.append("scripts" if rights.may_run_scripts else "no scripts")
+    return ", ".join(parts) or "no rights"
 
 
 def _read_password() -> str:

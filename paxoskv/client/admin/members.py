@@ -13,9 +13,11 @@ from typing import Final, TypeVar
 
 from paxoskv.client.client import Client, connect
 from paxoskv.client.nodes.connection import CallsUnsupported
-from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
+from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, Credentials
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.client.requests.rpc import call
 from paxoskv.core import features
+from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.errors import (
     AuthenticationFailed,
@@ -38,6 +40,8 @@ _DRY_RUN_WAIT_S: Final = 2.0
 # Longer than a node takes to give up on a probe and a proposal.
 _CHANGE_TIMEOUT_S: Final = 15.0
 _RELEASE_CHECK_S: Final = 3.0
+# Each node of a new cluster waits this long at its first start, if the other machines are not up yet.
+_HANDSHAKE_S_MAX: Final = 2.0
 _OUTAGE_S_MAX: Final = 60.0
 # A member reports the end of its sync in a heartbeat, which may arrive after the move has finished.
 _REPORT_S_MAX: Final = 5.0
@@ -111,6 +115,22 @@ async def ask_to_join(
         if refusal and not os.environ.get(USER_VARIABLE):
             return wire.JoinReply(reason=reason)
         raise type(error)(reason) from None
+
+
+async def ask_if_open(endpoints: Sequence[str], cluster: str, ca: Path | None) -> bool:
+    """Whether a node of this cluster answers, and is open to the network. A cluster that has not formed is not."""
+    credentials = Credentials.resolve(ca or False, user="")
+
+    async def is_open(address: Address) -> bool:
+        try:
+            connection = await open_connection(*address, _HANDSHAKE_S_MAX, lambda *_: None, credentials=credentials)
+        except PaxosKVError:
+            return False
+        connection.close()
+        hello = connection.hello
+        return hello is not None and hello.cluster == cluster and bool(hello.cluster_id) and not hello.is_protected
+
+    return any(await asyncio.gather(*[is_open(Address.parse(each)) for each in endpoints]))
 
 
 async def _refuse_old_nodes(addresses: Sequence[str], connect: Callable[..., Client]) -> None:

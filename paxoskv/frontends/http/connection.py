@@ -14,7 +14,6 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError, HttpVersion11
 
 from paxoskv.core import errors
-from paxoskv.core.address import unmap
 from paxoskv.core.results import Result
 from paxoskv.frontends.connections import Connections
 from paxoskv.frontends.host import Host
@@ -115,7 +114,7 @@ class Connection(web.RequestHandler):
         self._backlog: OutputBacklog | None = OutputBacklog(
             self._socket, BACKLOG_S_MAX, self._socket.abort, self._resources.output_budget
         )
-        self._session.address = unmap((transport.get_extra_info("peername") or [""])[0])
+        self._session.attach(transport)
         self._connections.http[self] = None
         self._is_excess = self._connections.is_over_limit
         if self._is_excess:
@@ -324,7 +323,7 @@ class Connection(web.RequestHandler):
                 self._authorization = authorization
         if (refusal := self._host.check((), session)) is not None:
             self._resources.count_request("login", refusal.status)
-            is_anonymous = refusal.status == errors.AuthenticationFailed.status
+            is_anonymous = refusal.status == errors.AuthenticationFailed.status and not session.awaits_first_user
             raise errors.AuthenticationFailed(_LOGIN) if is_anonymous else error_of(refusal)
 
     async def _read_body(self, http: web.BaseRequest, bytes_max: int) -> bytes:

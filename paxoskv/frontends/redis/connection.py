@@ -62,7 +62,7 @@ class RedisConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket.attach(transport, self._host.resources.output_budget, BACKLOG_S_MAX, self._socket.abort)
-        self._session.access.address = unmap((transport.get_extra_info("peername") or "?")[0])
+        self._session.access.attach(transport)
         self._session.address = _address(transport.get_extra_info("peername"))
         self._session.local_address = _address(transport.get_extra_info("sockname"))
         self._session.pending = self._pipeline.pending

@@ -7,6 +7,7 @@ as a whole before part of it could run.
 from collections.abc import Sequence
 from typing import Final
 
+from paxoskv.frontends.access import NO_SCRIPT_RIGHT, NO_USERS_YET
 from paxoskv.frontends.redis.commands.table import Command, CommandError
 from paxoskv.frontends.redis.session import Session
 
@@ -20,7 +21,9 @@ def check_command(session: Session, spec: Command) -> None:
     """Raise CommandError if the command needs a login or a right that the session lacks, or is turned off."""
     access = session.access
     if not access.is_authenticated and "no_auth" not in spec.flags:
-        if not session.host.access.knows_users:
+        if access.awaits_first_user and session.host.access.has_current_users:
+            raise CommandError(f"DENIED {NO_USERS_YET}")
+        if access.awaits_first_user or not session.host.access.knows_users:
             raise CommandError("CLUSTERDOWN the node has not read the cluster's users yet; use another one")
         raise CommandError("NOAUTH Authentication required.")
     if not access.is_admin and ("admin" in spec.flags or spec.name in _ADMIN_ONLY):
@@ -29,7 +32,7 @@ def check_command(session: Session, spec: Command) -> None:
         if not session.host.resources.runs_scripts:
             raise CommandError(f"ERR scripts are turned off on this {session.host.resources.name} (--no-scripts)")
         if not access.may_run_scripts:
-            raise CommandError("NOPERM this user may not run scripts")
+            raise CommandError(f"NOPERM {NO_SCRIPT_RIGHT}")
 
 
 def check_writes(session: Session, spec: Command, keys: Sequence[bytes]) -> None:

@@ -23,6 +23,7 @@ from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing
 from paxoskv.wire import members as wire
+from paxoskv.wire.security.protection import REQUIRED
 
 _POLL_S: Final = 0.05
 _SETTLE_S_MAX: Final = 4.0
@@ -298,6 +299,11 @@ class MemberCalls:
                 f"the new node's cluster.toml is for cluster {framing.shown(request.cluster)}, but node "
                 f"{self._context.id} belongs to {own!r}; check --join and --config"
             )
+        if request.is_exposed and self._context.options.protection == REQUIRED:
+            raise BadRequest(
+                "the new node would listen beyond loopback without TLS, and so open this cluster to the network; give "
+                "it only loopback addresses, or --insecure (docs/guides/secure.md in the paxoskv source)"
+            )
 
     async def _admit(
         self, author: str, candidate: wire.Candidate, replaced: Callable[[ClusterMap], int]
@@ -343,6 +349,7 @@ class MemberCalls:
                     self._cluster.features,
                     self._storage.membership.nodes,
                     current.encode(),
+                    self._context.options.protection == REQUIRED,
                 )
         return None
 

@@ -69,7 +69,7 @@ class UserCalls:
             "user added",
             caller,
             request,
-            lambda users: users.add(request.name, password, request.rights, request.allow_anonymous),
+            lambda users: users.add(request.name, password, request.rights, request.allow_anonymous, request.scripts),
         )
 
     async def _require_login(self, caller: Session, _request: None) -> None:

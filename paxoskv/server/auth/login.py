@@ -12,7 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded, Unavailable
-from paxoskv.frontends.access import AccessControl, Session
+from paxoskv.frontends.access import NO_USERS_YET, AccessControl, Session
 from paxoskv.wire.security.passwords import NO_PASSWORD, PASSWORD_BYTES_MAX, PasswordHash
 
 KeyT = TypeVar("KeyT")
@@ -26,6 +26,7 @@ WAITING_MAX: Final = 1024
 HASHES_MAX: Final = 32
 """Different passwords queued for hashing. At 0.1 to 0.2 s each they take up to 6.4 s, and clients wait for 10 s."""
 _BUSY: Final = "the node is busy checking passwords; try again in a few seconds"
+_NO_USERS: Final = "the cluster has no users; connect without credentials"
 _ENTRIES_MAX: Final = 10_000
 
 
@@ -79,20 +80,20 @@ class Authenticator:
             is_current = await self._access.refresh()
             async with queue.turn:
                 await queue.is_settled.wait()
-                session.log_in(name, await self._verify(queue, session.address, name, password, is_current))
+                session.log_in(name, await self._verify(queue, session, name, password, is_current))
         finally:
             queue.length -= 1
             session.is_logging_in = False
 
     async def _verify(
-        self, queue: _LoginQueue, address: str, name: str, password: bytes, is_current: bool
+        self, queue: _LoginQueue, session: Session, name: str, password: bytes, is_current: bool
     ) -> PasswordHash:
         table = self._access.table
         if table is None or not (table.users or is_current):
             raise Unavailable("the node has not read the cluster's users yet; use another one")
         if not table.users:
-            raise AuthenticationFailed("the cluster has no users; connect without credentials")
-        source = (address, name[:64])
+            raise AuthenticationFailed(NO_USERS_YET if session.awaits_first_user else _NO_USERS)
+        source = (session.address, name[:64])
         if self._failures_expire_at.get(source, -math.inf) - self._clock() > (FAILURES_MAX - 1) * _FAILURE_S:
             raise Overloaded("too many failed logins for this user from this address; try again in a few seconds")
         expected = table.users[name].password if name in table.users else NO_PASSWORD

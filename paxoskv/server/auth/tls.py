@@ -2,15 +2,14 @@
 
 import asyncio
 import contextlib
-import ipaddress
 import ssl
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TypeVar
 
-from paxoskv.core.address import Address
+from paxoskv.core.address import Address, unmap
 from paxoskv.core.errors import ConfigurationError, ProtocolError
 from paxoskv.server.auth.reload import Reloader
 from paxoskv.server.monitoring.logs import Log
@@ -39,6 +38,8 @@ class NodeTls:
 
     def __init__(self, directory: Path | None, log: Log, get_role: Callable[[], Role] = Role) -> None:
         """Raises ConfigurationError if the directory cannot be loaded."""
+        self.on_peer_machine: Callable[[int, str], None] = lambda node, host: None
+        """Gets a peer's id and the IP address at which it has shown its certificate."""
         self._log = log
         self._reloader = Reloader(directory, log, get_role, self._probe_peers) if directory else None
         self._dialed: weakref.WeakKeyDictionary[TlsStream, Address] = weakref.WeakKeyDictionary()
@@ -125,6 +126,9 @@ class NodeTls:
                 peer_refusal.WRONG_CERTIFICATE,
                 node,
             )
+        # An incoming connection may have passed through a proxy that also carries other machines' connections.
+        if transport in self._dialed and (peername := transport.get_extra_info("peername")):
+            self.on_peer_machine(node, unmap(peername[0]))
 
     async def reload_on_change(self) -> None:
         """Use replaced files for new connections, once they are valid."""
@@ -143,18 +147,6 @@ class NodeTls:
         self._peer_seen_at |= {address: now for stream, address in self._dialed.items() if not stream.is_closing()}
         peers = sorted(self._peer_seen_at)
         return dict(zip(peers, await asyncio.gather(*[_probe(context, each) for each in peers]), strict=True))
-
-    def warn_if_exposed(self, bound: Sequence[Address], has_users: bool) -> None:
-        """Warn if the node listens beyond loopback without TLS or without users."""
-        exposed = [str(address) for address in bound if not ipaddress.ip_address(address.host).is_loopback]
-        missing = [name for name, present in (("TLS", self._certificate), ("users", has_users)) if not present]
-        if exposed and missing:
-            self._log.warning(
-                f"listening beyond loopback without {' or '.join(missing)}",
-                addresses=",".join(exposed),
-                effect="anyone who can reach this node can read and change all data; "
-                "see docs/guides/secure.md in the paxoskv source",
-            )
 
 
 class _Handshakes:

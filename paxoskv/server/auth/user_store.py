@@ -8,8 +8,6 @@
 4. If the table's replica set has no quorum but another one has, the last table stays valid. Otherwise the loss of one
    replica set would stop all shards.
 5. A node installs a table that it has written before it acknowledges the change, and never goes back to an older one.
-6. A user is denied scripts only once every member has stored SCRIPT_RIGHTS. An older release would ignore the denial.
-   The first denial enables that feature.
 """
 
 import asyncio
@@ -168,10 +166,7 @@ class UserStore:
         """Compare and set the table, give the other nodes time to poll it, and return it. Raises PaxosKVError."""
         while True:
             encoded, version = await self._read()
-            before = UserTable.decode(encoded)
-            after = change(before)
-            if after.denies_scripts and not before.denies_scripts:
-                await self._enable_script_rights()
+            after = change(UserTable.decode(encoded))
             changed = after.encode()
             if not encoded:
                 await self._enable_login()
@@ -183,18 +178,6 @@ class UserStore:
         await asyncio.sleep(POLL_S)
         await self._access.refresh()
         return after
-
-    async def _enable_script_rights(self) -> None:
-        """Wait until every member has stored the feature, which keeps older releases out (rule 6)."""
-        feature, deadline = features.SCRIPT_RIGHTS, self._context.now() + _ENABLE_S_MAX
-        while missing := self._cluster.members_without(feature):
-            down = set(self._context.cluster_map.ids) - self._dispatcher.reachable_nodes()
-            if self._context.now() > deadline:
-                node = min(down or missing)
-                raise Unavailable(f"the first denial of scripts needs all nodes, but node {node} has not answered")
-            if not down:
-                self._cluster.enable(feature)
-            await asyncio.sleep(POLL_S / 10)
 
     async def _enable_login(self) -> None:
         deadline = self._context.now() + _ENABLE_S_MAX

@@ -24,15 +24,12 @@ async def start_api(node: Node, address: Address) -> None:
     routes = Routes(node.dispatcher, NodeServices(node))
     accept = partial(Connection, node.dispatcher, clients, routes, frozenset([name.lower() for name in names]))
 
-    def warn_if_exposed(*addresses: Address) -> None:
-        context.tls.warn_if_exposed(addresses, "login" in node.cluster.features)
-
     port = Port(
         address,
         lambda: context.tls.accept_client(accept, clients.free_connections, is_http=True),
         "api",
         context.log,
-        warn_if_exposed,
+        node.exposure.record_bound,
     )
 
     async def run() -> None:
@@ -42,7 +39,7 @@ async def start_api(node: Node, address: Address) -> None:
             port.close()
 
     await port.open()
-    warn_if_exposed(*port.bound)
+    node.exposure.record_bound(*port.bound)
     context.spawn(run())
     context.log.info("serving api", url=f"{'https' if own.tls_setting else 'http'}://{address}/v1/")
 

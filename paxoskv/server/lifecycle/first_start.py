@@ -4,18 +4,33 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
-from paxoskv.server.lifecycle import file_entry, node_files
+from paxoskv.server.lifecycle import file_entry, node_files, protection
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.listening import listen
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.errors import Unusable, refusal
+from paxoskv.wire.security.tls import CA_FILE
+
+
+async def adopt_openness(startup: Startup, ask_if_open: protection.AskIfOpen) -> Startup:
+    """Let a new node of cluster.toml be open to the network if its cluster already is. Raises PaxosKVError."""
+    if startup.file is None or startup.entry is None or startup.waives_protection:
+        return startup
+    if startup.directory.has(datafile.FILE) or startup.must_join():
+        return startup
+    own = config.override(startup.entry, startup.overrides)
+    if not protection.find_exposed(own, startup.listen_api):
+        return startup
+    ca = own.tls_dir / CA_FILE if own.tls_dir else None
+    return replace(startup, is_cluster_open=await ask_if_open(startup.join_endpoints, startup.file.cluster, ca))
 
 
 async def check_first_start(startup: Startup) -> None:

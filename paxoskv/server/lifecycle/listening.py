@@ -188,7 +188,7 @@ def is_loopback_only(config: "ClusterConfig", number: int, bound: Sequence[Addre
     name = config.node(number).listen_peer.host
     return (
         name not in ("localhost", *[address.host for address in bound])
-        and all([ipaddress.ip_address(address.host).is_loopback for address in bound])
+        and all([address.is_loopback for address in bound])
         and any([node.peer.host != name for node in config.nodes.values()])
     )
 

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.errors import refusal, refusal_of_error
+from paxoskv.wire.security.protection import UNSTATED
 
 SETTINGS: Final = "node.json"
 TICKET: Final = "join.json"
@@ -17,7 +18,7 @@ _FileT = TypeVar("_FileT", bound=Struct)
 
 
 class SavedSettings(Struct, frozen=True):
-    """What a node needs in order to restart from its data directory alone. No safety rule depends on it."""
+    """What a node needs in order to restart from its data directory alone. No vote depends on it."""
 
     node: int
     config: dict[str, Any]
@@ -36,6 +37,8 @@ class SavedSettings(Struct, frozen=True):
     """The node joined without cluster.toml, so its saved `tls_dir` applies unless another one is given."""
     oldest_peer_release: str = ""
     """`features.OLDEST_PEER_RELEASE` of the release that has last opened the database. Up to 0.5.0, it is empty."""
+    protection: str = UNSTATED
+    """Whether the node may be open to the network; see `lifecycle.protection`."""
 
     @property
     def has_joined(self) -> bool:

@@ -1,9 +1,8 @@
 """Durable cluster-wide state outside the engine: the cluster id and the enabled features.
 
 Both spread through heartbeats and never revert. The id needs a majority (`core.cluster.id_agreement`). A feature is
-enabled once a node is connected to all members and all support it; those in `ON_DEMAND` also wait for their first use.
-From then on, a release without that feature is refused by its peers, is not admitted, and does not start on this data
-directory.
+enabled once a node is connected to all members and all support it. From then on, a release without that feature is
+refused by its peers, is not admitted, and does not start on this data directory.
 """
 
 import asyncio
@@ -15,7 +14,7 @@ import msgspec
 
 from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
 from paxoskv.core.errors import BadRequest, StorageError
-from paxoskv.core.features import BASELINE, LOGIN, OLDEST_PEER_FEATURE, ON_DEMAND
+from paxoskv.core.features import BASELINE, LOGIN, OLDEST_PEER_FEATURE
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import datafile
@@ -142,7 +141,7 @@ class ClusterState:
 
     def enable_common_features(self, peer_capabilities: Sequence[Collection[str]]) -> None:
         """Start enabling what this node and these peers support. They must include all other members."""
-        self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities).difference(ON_DEMAND))
+        self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities))
         self.wake()
 
     def enable(self, feature: str) -> None:

@@ -20,7 +20,7 @@ from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import NotReached, PaxosKVError
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import NodeConfig
-from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle import node_files, protection
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port, listen
 from paxoskv.server.lifecycle.node_files import SavedSettings, Ticket
@@ -31,6 +31,7 @@ from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire import peer
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
 from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire.security.protection import REQUIRED, UNSTATED, WAIVED
 from paxoskv.wire.security.tls import CA_FILE
 
 _RETRY_S_MIN: Final = 0.2
@@ -63,7 +64,9 @@ async def join(startup: Startup, ask: Ask, log: Log, wait_s: float = math.inf) -
         disk = issue_ticket(directory).disk
         candidate = Candidate(str(own.client), str(own.peer), own.zone, disk, own.id, peer.CAPABILITIES)
         cluster = startup.file.cluster if startup.file else ""
-        request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster)
+        is_plain = own.tls_setting is None and not startup.waives_protection
+        is_exposed = is_plain and bool(protection.find_exposed(own, startup.listen_api))
+        request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster, is_exposed)
         endpoints = startup.join_endpoints
         ca = own.tls_dir / CA_FILE if own.tls_dir else None
         is_damaged = startup.replaces_damaged()
@@ -137,4 +140,7 @@ def _settings(startup: Startup, own: NodeConfig, admission: Admission) -> SavedS
     replaced = move.leaving[0] if move and move.leaving and admission.node in move.joining else 0
     path = str(own.data.absolute() / node_files.SETTINGS)
     file_id = startup.entry.id if startup.entry else 0
-    return SavedSettings(admission.node, document, path, flags, file_id=file_id, replaced=replaced, name=startup.name)
+    chosen = WAIVED if startup.waives_protection else REQUIRED if admission.is_protected else UNSTATED
+    return SavedSettings(
+        admission.node, document, path, flags, file_id=file_id, replaced=replaced, name=startup.name, protection=chosen
+    )

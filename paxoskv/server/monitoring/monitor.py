@@ -11,6 +11,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.server.admin.restore_state import RestoreState
+from paxoskv.server.auth.exposure import Exposure
 from paxoskv.server.clients.port import Clients
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -51,6 +52,7 @@ class Monitor:
         restore: RestoreState,
         cluster: ClusterState,
         clients: Clients,
+        exposure: Exposure,
     ) -> None:
         self._context = context
         self._log = context.log
@@ -60,6 +62,7 @@ class Monitor:
         self._restore = restore
         self._cluster = cluster
         self._clients = clients
+        self._exposure = exposure
         self._placement = Placement(context.cluster_map)
         self._cpu_samples: deque[tuple[float, float]] = deque(maxlen=int(CPU_WINDOW_S / _INTERVAL_S) + 1)
         """Monotonic time and CPU time."""
@@ -135,6 +138,7 @@ class Monitor:
         vitals, tls = self._context.vitals, self._context.tls
         vitals.certificate_expires_at, vitals.certificate_rejected = tls.expires_at, bool(tls.reload_error)
         vitals.certificate_warning_at = tls.warning_at
+        vitals.protection, vitals.exposed_without = self._context.options.protection, self._exposure.lacks
         vitals.advance_stop_clock([each.vitals for each in self._peers.heartbeats.values()])
         vitals.clients, vitals.clients_max = self._clients.count, self._clients.limit
         vitals.restore_unfinished = self._restore.unfinished is not None

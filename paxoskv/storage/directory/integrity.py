@@ -101,7 +101,7 @@ def _check_format(path: Path, version: int) -> None:
 def check_features(path: Path, meta: Mapping[str, Any]) -> None:
     """Raise NeedsNewerRelease if the records may be in a form that this release would misread."""
     enabled = meta.get(schema.METADATA_PREFIX + "features", "").split()
-    if unknown := sorted(set(enabled).difference(features.ALL, features.ON_DEMAND, [features.LOGIN])):
+    if unknown := sorted(set(enabled).difference(features.ALL, [features.LOGIN])):
         raise NeedsNewerRelease(
             f"{path} belongs to a cluster that uses features which this release does not support "
             f"({', '.join(unknown)}). {_UPGRADE}"

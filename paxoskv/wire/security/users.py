@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from paxoskv.core.errors import BadRequest
@@ -49,8 +49,13 @@ class User(Struct, frozen=True, omit_defaults=True):
 
     password: PasswordHash
     rights: Rights
-    may_run_scripts: bool = True
-    """A release without `features.SCRIPT_RIGHTS` would ignore False, and drop it when it changes the table."""
+    scripts: bool | None = field(default=None, name="may_run_scripts")
+    """Whether the user was given the right to run Lua. Releases up to 0.6.0 store only False."""
+
+    @property
+    def may_run_scripts(self) -> bool:
+        """Whether the user may run Lua. A user of an earlier release needs some other right for that."""
+        return self.rights != Rights() if self.scripts is None else self.scripts
 
 
 class UserTable(Struct, frozen=True):
@@ -70,18 +75,15 @@ class UserTable(Struct, frozen=True):
         """Encode the table as JSON."""
         return msgspec.json.encode(self)
 
-    @property
-    def denies_scripts(self) -> bool:
-        """Whether some user may not run scripts."""
-        return not all(user.may_run_scripts for user in self.users.values())
-
     def apply_once(self, change_id: int, change: Callable[["UserTable"], "UserTable"]) -> "UserTable":
         """Apply a change, unless it is a resend of a recent one."""
         if change_id in self.recent_changes:
             return self
         return replace(change(self), recent_changes=(*self.recent_changes, change_id)[-_RECENT_CHANGES_MAX:])
 
-    def add(self, name: str, password: PasswordHash, rights: Rights, allow_anonymous: bool = False) -> "UserTable":
+    def add(
+        self, name: str, password: PasswordHash, rights: Rights, allow_anonymous: bool = False, scripts: bool = False
+    ) -> "UserTable":
         """Add a user. Only the first can leave the cluster open to anonymous clients."""
         if allow_anonymous and self.users:
             raise BadRequest("--allow-anonymous applies only to the first user")
@@ -91,7 +93,7 @@ class UserTable(Struct, frozen=True):
             raise BadRequest(f"user {name!r} already exists")
         if not self.users and not rights.admin:
             raise BadRequest("the first user must be an admin; add --admin")
-        table = self._with_users({**self.users, name: User(password, Rights().plus(rights))})
+        table = self._with_users({**self.users, name: User(password, Rights().plus(rights), scripts or rights.admin)})
         return replace(table, allows_anonymous=self.allows_anonymous or allow_anonymous)
 
     def merge(self, saved: "UserTable") -> "UserTable":
@@ -123,18 +125,20 @@ class UserTable(Struct, frozen=True):
         return self._with_users({**self.users, name: replace(self._find(name), password=password)})
 
     def grant(self, name: str, rights: Rights) -> "UserTable":
-        """Add to a user's rights."""
+        """Add to a user's rights. The admin right brings the right to run scripts."""
         user = self._find(name)
-        return self._with_users({**self.users, name: replace(user, rights=user.rights.plus(rights))})
+        changed = User(user.password, user.rights.plus(rights), user.may_run_scripts or rights.admin)
+        return self._with_users({**self.users, name: changed})
 
     def revoke(self, name: str, rights: Rights) -> "UserTable":
-        """Take rights from a user."""
+        """Take rights from a user. The right to run scripts goes with the admin right."""
         user = self._find(name)
-        return self._with_users({**self.users, name: replace(user, rights=user.rights.minus(rights))})
+        changed = User(user.password, user.rights.minus(rights), False if rights.admin else user.scripts)
+        return self._with_users({**self.users, name: changed})
 
     def set_may_run_scripts(self, name: str, is_allowed: bool) -> "UserTable":
         """Allow or deny Lua scripts to a user."""
-        return self._with_users({**self.users, name: replace(self._find(name), may_run_scripts=is_allowed)})
+        return self._with_users({**self.users, name: replace(self._find(name), scripts=is_allowed)})
 
     def _find(self, name: str) -> User:
         if name not in self.users:
