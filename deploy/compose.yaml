@@ -20,6 +20,8 @@ x-node: &node
 x-environment: &environment
   PAXOSKV_CONFIG: /etc/paxoskv/cluster.toml
   PAXOSKV_REJOIN: "1"
+  # The ports are published only on loopback. Before you publish them elsewhere, enable TLS and add users.
+  PAXOSKV_INSECURE: "1"
 
 services:
   paxoskv-0:

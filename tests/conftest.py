@@ -13,7 +13,7 @@ import pytest
 
 pytest_plugins = [
     f"harness.{name}"
-    for name in ("cpu_time", "failed_seed", "fork_server", "shared", "steady_clock", "tiers", "scheduling")
+    for name in ("cpu_time", "failed_seed", "fork_server", "logins", "shared", "steady_clock", "tiers", "scheduling")
 ]
 # These need root or large installations, so they run only when they are named, as by `make test-hosts`.
 collect_ignore = ["hosts", "kubernetes", "libraries", "machine"]

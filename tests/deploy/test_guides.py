@@ -119,7 +119,7 @@ def hosts(hosts):
     return hosts
 
 
-INSTALL = ("deploy", r"^(install|sed|systemctl enable) (?!.*/mnt/)")
+INSTALL = ("deploy", r"^(install|sed|systemctl enable) (?!.*(/mnt/|/certs/))")
 
 
 def on_machine(hosts, host, lines):
@@ -136,7 +136,7 @@ def install(hosts, lines, *machines):
 
 
 @follows(
-    configure=("deploy", r"^paxoskv config "),
+    configure=("deploy", r"^paxoskv config .*--insecure"),
     install=INSTALL,
     put_aside=("replacement", r"^(systemctl stop|mv) "),
     replace=("replacement", r"^(printf|systemctl restart) "),
@@ -189,6 +189,33 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
 
 
 @follows(
+    configure=("deploy", r"^paxoskv config .*--tls"),
+    issue=("deploy", r"^paxoskv certs "),
+    certificate=("deploy", r"^install .*/certs/"),
+    install=INSTALL,
+    log_in=("deploy", r"^export |^paxoskv user "),
+)
+def test_systemd_machines_start_with_tls_and_get_a_user(steps, hosts):
+    file = hosts.folder / "cluster.toml"
+    file.unlink()
+    hosts.run(*steps.configure, variables={})
+    hosts.write(0, str(file), file.read_text())
+    hosts.run(*steps.issue)
+    for host in FOUNDERS:
+        [line] = steps.certificate
+        hosts.run(line.replace("node-1", f"node-{host + 1}").replace("-o paxoskv ", ""), host)
+    install(hosts, steps.install, *FOUNDERS)
+    hosts.wait_ready()
+    for line in steps.log_in:
+        if line.startswith("export "):
+            hosts.export(line.replace("...", "secret"))
+        else:
+            hosts.run(line, stdin="secret\n")
+    wait_for_success(hosts, "paxoskv health")
+    assert hosts.run("paxoskv user list") == "root  admin\n"
+
+
+@follows(
     install=INSTALL,
     join=("scale", r"^paxoskv serve --join .*--zone"),
     serve_again=("scale", r"^paxoskv serve --data "),
@@ -233,6 +260,7 @@ def test_pods_are_replaced_added_and_removed(hosts):
             kubernetes.run(line)
 
     kubernetes, replace = Kubernetes(hosts), example(KUBERNETES, "delete pvc data-paxoskv-2")
+    follow(example(KUBERNETES, "PAXOSKV_INSECURE=1"))
     follow(example(KUBERNETES, "paxoskv-0 -- paxoskv health"))
     expected = write_keys(hosts)
     follow(replace)

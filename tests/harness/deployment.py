@@ -171,6 +171,8 @@ class Kubernetes:
         match shlex.split(line)[1:]:
             case ["apply", "-f", "deploy/kubernetes.yaml"]:
                 self._scale(STATEFUL_SET["spec"]["replicas"])
+            case ["create", "configmap", "paxoskv-security", literal]:
+                self._added.update([literal.removeprefix("--from-literal=").split("=", 1)])
             case ["rollout", "status", target] if target == name:
                 self._wait_for_probes()
             case ["exec", pod, "--", *command]:

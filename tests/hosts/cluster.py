@@ -15,12 +15,13 @@ _CLIENTS = Path(__file__).with_name("clients.py")
 class Cluster:
     """Node N runs on `hosts[N]`. Commands and client programs run on `app`."""
 
-    def __init__(self, network, mode="paxos", nodes=3, replicas=None, tls=False, options=()):
+    def __init__(self, network, mode="paxos", nodes=3, replicas=None, tls=False, options=(), insecure=True):
         self.hosts = {number: network.add_host(f"node{number}") for number in range(1, nodes + 1)}
         self.app = network.add_host("app")
         self.app.environment["PAXOSKV_ENDPOINTS"] = ",".join(map(self.endpoint, self.hosts))
         config = self.app.directory / "cluster.toml"
         lines = ['cluster = "test"', f'mode = "{mode}"', "epoch = 1", f"replicas = {replicas}" if replicas else ""]
+        lines += ["insecure = true"] if insecure else []
         for number, host in self.hosts.items():
             lines += [
                 "[[nodes]]",
@@ -40,7 +41,7 @@ class Cluster:
             with (host.directory / "node.log").open("w") as log:
                 self.processes[number] = host.start(*PAXOSKV, "serve", *flags, *options, stdout=log, stderr=log)
         eventually(lambda: all("event=ready" in self.log(number) for number in self.hosts))
-        eventually(lambda: self.run("health").returncode == 0)
+        eventually(lambda: not insecure or self.run("health").returncode == 0)
 
     def endpoint(self, number):
         return f"{self.hosts[number].name}:7401"

@@ -39,9 +39,9 @@ class Site:
         self.network, self.app = network, network.add_host("app")
         self.machines = {}
         if has_one_node:
-            self.check(f"paxoskv config create {' '.join(NAMES)} --mode {mode}")
+            self.check(f"paxoskv config create {' '.join(NAMES)} --mode {mode} --insecure")
         else:
-            self.expect(example(GUIDE, "config create"))
+            self.expect(example(GUIDE, "config create").replace("--tls", "--insecure"))
         for name in NAMES:
             self.add_machine(name)
             self.install(name)

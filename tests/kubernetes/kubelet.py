@@ -27,7 +27,7 @@ _TURN_S = 0.2
 _HEARTBEAT_S = 5
 _RESTART_S = 3
 """The kubelet waits for 10 s to 5 minutes."""
-_UNSUPPORTED = {"initContainers", "hostNetwork", "lifecycle", "command", "envFrom", "workingDir"}
+_UNSUPPORTED = {"initContainers", "hostNetwork", "lifecycle", "command", "workingDir"}
 
 
 def _timestamp():
@@ -138,6 +138,15 @@ class Pod:
 
     def _variables(self):
         variables = {"KUBERNETES_SERVICE_HOST": self._api.address, "KUBERNETES_SERVICE_PORT": str(PORT)}
+        for source in self._template.get("envFrom", ()):
+            match source:
+                case {"configMapRef": {"name": name, "optional": True}}:
+                    variables |= (self._api.get("configmaps", name) or {}).get("data", {})
+                case {"secretRef": {"name": name, "optional": True}}:
+                    encoded = (self._api.get("secrets", name) or {}).get("data", {})
+                    variables |= {key: base64.b64decode(text).decode() for key, text in encoded.items()}
+                case _:
+                    raise AssertionError(f"{source} has no stand-in")
         for each in self._template["env"]:
             match each:
                 case {"value": text}:
@@ -172,7 +181,9 @@ class Pod:
             case {"secret": {"secretName": name, "defaultMode": mode}}:
                 found = self._api.get("secrets", name)
                 files = found and {key: base64.b64decode(text) for key, text in found["data"].items()}
-                return self._project(path, files, mode)
+                if files or not volume["secret"].get("optional"):
+                    return self._project(path, files, mode)
+                path.mkdir(exist_ok=True)
             case {"projected": {"sources": [{"serviceAccountToken": _}, *_], "defaultMode": mode}}:
                 return path if path in self._projected else self._project(path, self._account_files(), mode)
             case _:

@@ -11,7 +11,7 @@ from compat.release import FIFTH, SIXTH
 from harness.deployment import BIN
 from harness.downloads import check
 from harness.examples import commands, is_shown, transcript
-from harness.manual import REPOSITORY, example
+from harness.manual import REPOSITORY, example, read_page
 from harness.waiting import eventually
 from kubernetes import images
 from kubernetes.control_plane import NAMESPACE, ControlPlane
@@ -28,6 +28,9 @@ HOLD_S = 15
 """How long a pod must stay. That is longer than a node waits once it has no quorum."""
 
 DEPLOY = example(PAGE, "paxoskv-0 -- paxoskv health")
+CHOOSE_OPEN = example(PAGE, "PAXOSKV_INSECURE=1")
+CHOOSE_TLS = example(PAGE, "--shared --host")
+FORGET_CHOICE = re.search(r"`(kubectl delete [^`]*paxoskv-security)`", read_page(PAGE))[1]
 RESTART = example(PAGE, "rollout restart")
 DRAIN, UNCORDON = commands(example(PAGE, "kubectl drain"))
 REPLACE = example(PAGE, "delete pvc data-paxoskv-2")
@@ -68,12 +71,13 @@ class Cluster:
         output = self.run("kubectl exec paxoskv-1 -- paxoskv health --json 2>/dev/null", code=None)
         return json.loads(output or "{}")
 
-    def wait_for_members(self, *ids):
+    def wait_for_members(self, *ids, findings=()):
         """Wait until exactly these nodes are members, and nothing is wrong."""
 
         def is_settled():
             health = self.health()
-            return [each["node"] for each in health.get("members", ())] == [*ids] and not health["findings"]
+            kinds = [each["kind"] for each in health.get("findings", ())]
+            return [each["node"] for each in health.get("members", ())] == [*ids] and kinds == [*findings]
 
         eventually(lambda: self.kubelet.check() or is_settled(), timeout_s=180, interval_s=2)
 
@@ -122,6 +126,7 @@ def cluster(programs, network, shell, image, released_images, tmp_path):
         shell.add_program("kubectl", f'[ "$1" = exec ] || {real}\n{shell.serve(kubelet.exec)}')
         for _ in PODS:
             kubelet.add_host()
+        shell.run(CHOOSE_OPEN)
         yield Cluster(shell, kubelet, Load(clients, ",".join(f"{pod}.paxoskv-nodes:7401" for pod in PODS)))
 
 
@@ -315,20 +320,32 @@ def test_a_node_is_replaced_added_and_removed_and_a_backup_is_restored(cluster):
     cluster.load.check(saved)
 
 
-def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(cluster):
+def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(cluster, network):
     def expiry_dates():
         return {each["certificate_expires_at"] for each in cluster.health()["members"]}
 
     load = cluster.load
-    cluster.deploy()
-    cluster.finish()
-    cluster.run(example(PAGE, "--shared --host"))
-    cluster.run(example(PAGE, "kubernetes-tls.yaml"))
+    cluster.run(FORGET_CHOICE)
+    cluster.run(f"kubectl apply -f {MANIFEST}")
+    cluster.until(lambda: sum(pod.starts > 1 for pod in cluster.kubelet.pods.values()) == 3)
+    assert "without TLS" in cluster.kubelet.pods["paxoskv-0"].log.read_text()
+    cluster.run(CHOOSE_TLS)
+    assert "no users yet" not in cluster.run(DEPLOY)
+    load.variables |= {"PAXOSKV_TLS_CA": cluster.shell.directory / "certs/ca.crt"}
+    outside = [
+        BIN / "paxoskv",
+        "get",
+        "key",
+        "--endpoints=paxoskv:7401",
+        f"--tls-ca={load.variables['PAXOSKV_TLS_CA']}",
+    ]
+    assert "no users yet" in network.hosts["clients"].run(*outside).stderr
     (cluster.shell.directory / "password").write_text("secret")
     cluster.run(example(PAGE, "user add root"))
-    load.variables |= {"PAXOSKV_TLS_CA": cluster.shell.directory / "certs/ca.crt"}
     load.variables |= {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "secret"}
-    cluster.deploy()  # Applying the manifest again keeps TLS and the login.
+    cluster.run(DELETE)
+    cluster.check_gone()
+    cluster.deploy()  # The cluster returns with TLS and the login.
 
     [first] = expiry_dates()
     cluster.run(example(PAGE, "--peer paxoskv-3"))
@@ -343,7 +360,7 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
 
     cluster.run(BACK_UP)
     cluster.run(START_EMPTY)
-    assert "restored 1 user" in cluster.run(re.sub("(paxoskv restore .*)", r"\1 --with-users", RESTORE))
+    assert "restored 1 user" in cluster.run(RESTORE)
     load.check()
     assert (cluster.shell.directory / "monday.backup").stat().st_mode & 0o077 == 0
 
@@ -370,16 +387,24 @@ def test_the_manifest_of_0_5_0_works_with_the_new_image(cluster, image):
     cluster.edit_manifest(f"image: {SIXTH}", f"image: {IMAGE}")
     cluster.run(DEPLOY)
     assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
+    cluster.run(REPLACE)  # That manifest gives the new node no --insecure, so it asks its cluster.
+    cluster.wait_for_members(1, 2, 4, findings=["cluster-open"])
     cluster.finish()
     cluster.delete_namespace()
 
 
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 def test_pods_with_two_nodes_keep_their_replicas_on_different_hosts(cluster, has_tls):
-    cluster.run(DEPLOY)
+    cluster.deploy()
+    cluster.finish()
     if has_tls:
-        cluster.run(example(PAGE, "--host paxoskv"))
-        cluster.run(example(PAGE, "kubernetes-tls.yaml"))
+        cluster.run(FORGET_CHOICE)
+        cluster.run(CHOOSE_TLS)
+        cluster.run(example(PAGE, "kubectl wait --for=delete"))
+        (cluster.shell.directory / "password").write_text("secret")
+        cluster.run(example(PAGE, "user add root"))
+        cluster.run(RESTART)
+        cluster.load.variables |= {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "secret"}
         cluster.load.variables["PAXOSKV_TLS_CA"] = cluster.shell.directory / "certs/ca.crt"
     cluster.wait_for_members(1, 2, 3)
     cluster.load.start()

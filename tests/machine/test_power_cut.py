@@ -56,7 +56,7 @@ def choose_cuts(flushes, rng):
 def test_a_power_cut_loses_no_acknowledged_write_unless_the_drive_ignores_flushes(image, tmp_path, mode):
     config, empty, rng, load = tmp_path / "cluster.toml", tmp_path / "empty.img", random.Random(), Load()
     config.write_text(
-        f'cluster = "cut"\nmode = "{mode}"\nepoch = 1\n'
+        f'cluster = "cut"\nmode = "{mode}"\nepoch = 1\ninsecure = true\n'
         f'[[nodes]]\nid = 1\nclient = "{GUEST}:7401"\npeer = "{GUEST}:7501"\n'
     )
     check("mke2fs", "-t", "ext4", "-b", "4096", "-E", "lazy_itable_init=0", empty, "192M")

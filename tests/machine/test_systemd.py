@@ -69,7 +69,7 @@ def machine(image, peers, tmp_path_factory):
         follow(machine, SET_UP)
         # There is no DNS, so the guide asks for the real address.
         machine.run("echo 10.0.2.100 paxoskv-0 >>/etc/hosts")
-        follow(machine, commands(example(GUIDE, "paxoskv config create")))
+        follow(machine, commands(example(GUIDE, "paxoskv-2 --insecure")))
 
         (directory / "cluster.toml").write_text(machine.run(f"cat {CLONE}/cluster.toml"))
         (directory / "hosts").write_text("".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
@@ -248,7 +248,7 @@ def test_the_target_and_then_one_unit_start_and_stop_several_nodes(machine, peer
     peers.close()
     machine.run(f"systemctl disable --now paxoskv && rm {CLONE}/cluster.toml")
     [create] = commands(example(HOSTS_GUIDE, "config create"))
-    follow(machine, [create.replace("host-a host-b host-c", " ".join(NAMES))])
+    follow(machine, [create.replace("host-a host-b host-c", " ".join(NAMES)).replace("--tls", "--insecure")])
     follow(machine, commands(example(HOSTS_GUIDE, "enable --now paxoskv.target")))
     ports = (7401, 7402, 7403)
     for port in ports:

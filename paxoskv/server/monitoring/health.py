@@ -11,7 +11,16 @@ from paxoskv.core.cluster.map import Range
 from paxoskv.core.cluster.quorum import spare_votes
 from paxoskv.server.monitoring.domains import list_domains
 from paxoskv.server.monitoring.findings import KINDS, UNCHECKED_KINDS, Finding, list_findings
-from paxoskv.server.monitoring.view import DOWN, PARTITIONED, REJECTED, UNCHECKED, Report, View, name_nodes
+from paxoskv.server.monitoring.view import (
+    DISK_PROBLEMS,
+    DOWN,
+    PARTITIONED,
+    REJECTED,
+    UNCHECKED,
+    Report,
+    View,
+    name_nodes,
+)
 from paxoskv.wire import peer_refusal
 from paxoskv.wire.vitals import Condition
 
@@ -89,12 +98,19 @@ def judge(view: View) -> Health:
     if spare > 0:
         spare = max(0, _spare_with_links(view, working))
     is_unknown = spare < 0 and _may_have_quorum(view, reached)
-    findings = list_findings(view, voters, lacks_quorum=spare < 0 and not is_unknown)
+    # A read needs no space on the disk. In Raft mode it needs a leader, which full disks cannot elect.
+    readers = voters | {
+        each.node for each in reached if each.problem == DISK_PROBLEMS["full"] and not view.lacks_leader
+    }
+    findings = list_findings(view, voters, readers, lacks_quorum=spare < 0 and not is_unknown)
     count = f"{len(working)} of {len(problems)} nodes available"
     if is_unknown:
         state, details = UNKNOWN, [_describe_unchecked(view)]
     elif spare < 0:
-        state, details = NO_QUORUM, [count]
+        state, details = (
+            NO_QUORUM,
+            [count, *(["reads still work"] if spare_nodes(readers, view.replica_sets) >= 0 else [])],
+        )
     else:
         state = HEALTHY if all(KINDS[each.kind].is_notice for each in findings) else DEGRADED
         details = [count, _describe_margin(view, working, spare), *_describe_findings(findings)]

@@ -23,7 +23,7 @@ from paxoskv.server import config
 @pytest.fixture
 def create(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return lambda *arguments: CliRunner().invoke(main, ["config", "create", *arguments])
+    return lambda *arguments: CliRunner().invoke(main, ["config", "create", "--insecure", *arguments])
 
 
 def test_the_default_is_one_node_per_host_with_every_key(create, tmp_path):
@@ -38,6 +38,22 @@ def test_the_default_is_one_node_per_host_with_every_key(create, tmp_path):
     ]
     assert "exists" in create("x", "y", "z").stderr
     assert config.load(tmp_path / "cluster.toml") == file
+
+
+@pytest.mark.parametrize(("choice", "is_insecure", "has_tls"), [(0, False, True), (1, True, False)])
+def test_hosts_on_a_network_need_one_of_the_two_commands_in_the_error(tmp_path, choice, is_insecure, has_tls):
+    path = tmp_path / "my cluster.toml"
+    refused = CliRunner().invoke(main, ["config", "create", "127.0.0.1", "b", "c", "--memory", "1g", "--out", path])
+    assert (refused.exit_code, path.exists()) == (2, False)
+    offered = re.findall("paxoskv (config create .*)", refused.stderr)
+    assert CliRunner().invoke(main, offered[choice]).exit_code == 0
+    file = config.load(path)
+    assert (file.is_insecure, bool(file.node(2).tls_dir), file.node(2).cache_bytes) == (is_insecure, has_tls, 457 << 20)
+
+
+def test_hosts_on_loopback_need_no_choice(tmp_path):
+    CliRunner().invoke(main, ["config", "create", "localhost", "127.0.0.2", "::1", "--out", tmp_path / "f"])
+    assert not config.load(tmp_path / "f").is_insecure
 
 
 def test_flags_take_precedence_over_the_file(create, tmp_path):

@@ -1,10 +1,8 @@
-"""Denying scripts to a user, and what a node says about users that it cannot know. Real nodes in virtual time."""
+"""The right to run scripts, and what a node says about users that it cannot know. Real nodes in virtual time."""
 
 import asyncio
 import contextlib
-import hashlib
 import json
-from concurrent.futures import Future
 
 import pytest
 import redis
@@ -15,34 +13,17 @@ from sim.system.scripted import run
 import paxoskv
 from paxoskv.cli.cluster.user import user as user_commands
 from paxoskv.client.requests.rpc import call
-from paxoskv.core import errors, features
 from paxoskv.core.address import Address
-from paxoskv.server.auth import login
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import users
 from paxoskv.wire.security import passwords
-from paxoskv.wire.security.users import Rights
+from paxoskv.wire.security.users import Rights, User, UserTable
 
-pytestmark = pytest.mark.interpreted
+pytestmark = [pytest.mark.interpreted, pytest.mark.usefixtures("quick_logins")]
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 EVAL = ["EVAL", "return 1", 0]
-DENIED = "-NOPERM this user may not run scripts"
-
-
-class InlineExecutor:
-    """Virtual time does not wait for a thread."""
-
-    def submit(self, function, *arguments):
-        future = Future()
-        future.set_result(function(*arguments))
-        return future
-
-
-@pytest.fixture(autouse=True)
-def quick_hashing(monkeypatch):
-    monkeypatch.setattr(login, "ThreadPoolExecutor", lambda *_: InlineExecutor())
-    monkeypatch.setattr(passwords, "_scrypt", lambda password, salt, cost: hashlib.sha256(salt + password).digest())
+DENIED = "-NOPERM this user may not run scripts until an admin runs `paxoskv user allow-scripts NAME`"
 
 
 @contextlib.asynccontextmanager
@@ -66,7 +47,7 @@ async def change(stage, name, request):
 def test_a_denial_applies_to_open_connections_and_queued_scripts_and_survives_other_changes(mode):
     async def script(stage, kv):
         await add_users(kv)
-        await change(stage, users.ADD, users.UserChange("app", "pw", Rights(read=(b"",), write=(b"",))))
+        await change(stage, users.ADD, users.UserChange("app", "pw", Rights(read=(b"",), write=(b"",)), scripts=True))
         async with connect(stage, 1, "AUTH app pw") as app, connect(stage, 2, "AUTH app pw", "MULTI") as queued:
             await deny_and_allow(stage, app, queued)
 
@@ -75,7 +56,7 @@ def test_a_denial_applies_to_open_connections_and_queued_scripts_and_survives_ot
         assert await queued("SET k 1", EVAL) == ["+QUEUED"] * 2
 
         await change(stage, users.DENY_SCRIPTS, users.UserChange("app"))
-        await change(stage, users.GRANT, users.UserChange("app", rights=Rights(admin=True)))
+        await change(stage, users.GRANT, users.UserChange("app", rights=Rights(read=(b"more",))))
         commands = [EVAL, "EVAL_RO a 0", f"EVALSHA {digest} 0", f"EVALSHA_RO {digest} 0", "SCRIPT LOAD a"]
         assert await app(*commands) == [DENIED] * 5
         assert await queued("EXEC") == [f"{DENIED}; nothing was changed"]
@@ -102,25 +83,40 @@ def test_a_node_that_could_have_missed_a_denial_runs_no_script(mode):
 
 
 @both_modes
-def test_only_a_denial_with_all_nodes_up_enables_the_feature(mode):
-    def enabled(stage):
-        return [features.SCRIPT_RIGHTS in server.node.cluster.features for server in stage.cluster.servers]
-
+def test_a_new_user_runs_no_script_even_if_added_while_a_node_is_down(mode):
     async def script(stage, kv):
         await add_users(kv)
-        await change(stage, users.ALLOW_SCRIPTS, users.UserChange("root"))
-        with pytest.raises(errors.BadRequest, match="no user"):
-            await change(stage, users.DENY_SCRIPTS, users.UserChange("nobody"))
         with stage.killed(3):
-            await asyncio.sleep(1)
-            with pytest.raises(errors.PaxosKVError):
-                await change(stage, users.DENY_SCRIPTS, users.UserChange("root"))
-        await asyncio.sleep(5)
-        assert enabled(stage) == [False] * 3
-        await change(stage, users.DENY_SCRIPTS, users.UserChange("root"))
-        assert enabled(stage) == [True] * 3
+            await asyncio.sleep(2)
+            await change(stage, users.ADD, users.UserChange("app", "pw", Rights(read=(b"",), write=(b"",))))
+            async with connect(stage, 1, "AUTH app pw") as app:
+                assert await app(EVAL, "SET k 1") == [DENIED, "+OK"]
 
     run(script, mode)
+
+
+READER, ADMIN = Rights(read=(b"a",)), Rights(admin=True)
+
+
+@pytest.mark.parametrize(
+    ("rights", "stored", "edit", "may_run"),
+    [
+        (Rights(), None, lambda table: table, False),
+        (READER, None, lambda table: table, True),
+        (READER, False, lambda table: table, False),
+        (Rights(), None, lambda table: table.grant("app", READER), False),
+        (READER, None, lambda table: table.revoke("app", READER), False),
+        (READER, None, lambda table: table.grant("app", Rights(write=(b"a",))), True),
+        (Rights(), None, lambda table: table.set_may_run_scripts("app", True), True),
+        (READER, False, lambda table: table.grant("app", ADMIN), True),
+        (READER.plus(ADMIN), True, lambda table: table.revoke("app", ADMIN), False),
+    ],
+)
+def test_the_right_follows_the_admin_right_and_for_users_of_earlier_releases_any_right(rights, stored, edit, may_run):
+    password = passwords.PasswordHash.of(b"pw")
+    encoded = UserTable({"root": User(password, ADMIN), "app": User(password, rights, stored)}).encode()
+    assert (b"may_run_scripts" in encoded) == (stored is not None), "as releases up to 0.6.0 store it"
+    assert UserTable.decode(edit(UserTable.decode(encoded)).encode()).users["app"].may_run_scripts == may_run
 
 
 @both_modes
@@ -161,6 +157,9 @@ def test_an_operator_denies_scripts_to_a_user_and_turns_them_off_on_a_node(tmp_p
         assert user("list") == "root  admin, no scripts\n"
         user("allow-scripts", "root")
         assert json.loads(user("list", "--json"))["users"][0]["scripts"] is True
+        user("add", "app", "--scripts")
+        user("add", "guest")
+        assert user("list") == "app    scripts\nguest  no rights\nroot   admin\n"
         with redis.Redis(port=cluster.config.node(1).client.port, username="root", password="pw") as client:
             with pytest.raises(redis.ResponseError, match="scripts are turned off"):
                 client.eval("return 1", 0)

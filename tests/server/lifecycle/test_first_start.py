@@ -102,7 +102,9 @@ async def test_a_node_under_systemd_refuses_to_leave_the_files_directory_for_an_
     monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path / "root"))
     await start(tables := layout(tmp_path / "ssd", 1), "b")
     with pytest.raises(StorageError, match="ssd/data holds node 2"):
-        await check_first_start(Startup(file_of(tmp_path, tables), 2, {"data": str(tmp_path / "root/data")}))
+        await check_first_start(
+            Startup(file_of(tmp_path, tables), 2, {"data": str(tmp_path / "root/data")}, insecure=True)
+        )
 
 
 async def test_a_new_layout_is_refused_inside_the_old_directory(tmp_path, start):
@@ -176,7 +178,7 @@ def test_only_a_variable_that_contradicts_the_file_is_reported(
 def test_config_create_prints_the_drop_in_of_the_guide(tmp_path):
     [line] = [line for line in commands(example("docs/guides/deploy.md", "RequiresMountsFor")) if "printf" in line]
     _, _, *lines, _, path = shlex.split(line)
-    create = ["config", "create", "a,b,c", "--data", "/mnt/ssd/paxoskv", "--out"]
+    create = ["config", "create", "a,b,c", "--insecure", "--data", "/mnt/ssd/paxoskv", "--out"]
     output = CliRunner().invoke(main, [*create, str(tmp_path / "text")]).stdout
     assert (path in output, "\n".join(lines) in output) == (True, True)
     output = CliRunner().invoke(main, [*create, str(tmp_path / "json"), "--json"]).stdout
@@ -184,7 +186,9 @@ def test_config_create_prints_the_drop_in_of_the_guide(tmp_path):
 
 
 def test_config_create_offers_no_drop_in_for_a_directory_that_the_units_hide(tmp_path):
-    output = CliRunner().invoke(main, ["config", "create", "a", "--data", "/home/kv", "--out", f"{tmp_path}/f"]).stdout
+    output = (
+        CliRunner().invoke(main, ["config", "create", "::1", "--data", "/home/kv", "--out", f"{tmp_path}/f"]).stdout
+    )
     assert ("hide /home/kv" in output, "ReadWritePaths" in output) == (True, False)
 
 

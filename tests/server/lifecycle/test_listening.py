@@ -10,7 +10,7 @@ import pytest
 from sim.system.scripted import run
 
 from paxoskv.core.address import Address
-from paxoskv.server.auth.tls import NodeTls
+from paxoskv.server.auth.exposure import Exposure
 from paxoskv.server.lifecycle import listening
 from paxoskv.wire.net.names import Name
 
@@ -162,6 +162,6 @@ def test_a_node_checks_the_exposure_of_each_new_address(monkeypatch):
     monkeypatch.setattr(listening, "Name", lambda host: Mock(attempts=attempts))
     monkeypatch.setattr(listening, "_is_ip_address", lambda host: False)
     monkeypatch.setattr(listening, "_has_left_machine", lambda host: False)
-    monkeypatch.setattr(NodeTls, "warn_if_exposed", lambda self, bound, has_users: checked.extend(bound))
+    monkeypatch.setattr(Exposure, "record_bound", lambda self, *bound: checked.extend(bound))
     run(script, nodes=1)
     assert len({address for address in checked if address.host == NEW}) == 2, "the client port and the peer port"

@@ -6,6 +6,7 @@ import pytest
 from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
+from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError, StorageError
@@ -16,6 +17,7 @@ from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership import join
 from paxoskv.storage.directory import datafile
+from paxoskv.wire.security.protection import REQUIRED, UNSTATED, WAIVED
 
 FOUNDERS = {1: "kv-0", 2: "kv-1", 3: "kv-2"}
 BY_IP = {1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.3"}
@@ -44,7 +46,7 @@ def startup(data, node, hosts=FOUNDERS, flags=None, in_entries=None, **options):
     document = {"cluster": "c", "nodes": [table(*each) | (in_entries or {}) for each in hosts.items()]}
     file = config.from_document(document, data.parent / "cluster.toml")
     number, host = (node, "") if isinstance(node, int) else (0, node)
-    return Startup(file, number, {"data": str(data)} | (flags or {}), host=host, **options)
+    return Startup(file, number, {"data": str(data)} | (flags or {}), host=host, **{"insecure": True} | options)
 
 
 def addresses(host, prefix=""):
@@ -55,7 +57,7 @@ def admit(joining, node):
     """Leave the files that a join with these arguments writes."""
     limits = {"key_bytes_max": 100, "value_bytes_max": 100}
     admission = SimpleNamespace(
-        node=node, cluster="c", mode="paxos", cluster_map=ClusterMap.of([node]).encode(), **limits
+        node=node, cluster="c", is_protected=False, mode="paxos", cluster_map=ClusterMap.of([node]).encode(), **limits
     )
     fill(joining.data, node, "unused")
     node_files.write(joining.data / node_files.SETTINGS, join._settings(joining, joining.joining_node(), admission))
@@ -191,7 +193,7 @@ def test_a_replacement_keeps_its_certificates_when_it_takes_over_an_entry(data, 
     assert [tls_dir(data, name, hosts=hosts) for _ in range(2)] == ["/joined"] * 2
     assert tls_dir(data, name, hosts=hosts, flags={"tls_dir": "/flag"}) == "/flag"
     assert tls_dir(data, name, hosts=hosts, in_entries={"tls_dir": "/entry"}) == "/entry"
-    assert tls_dir(data, name, hosts=hosts) == ""
+    assert tls_dir(data, name, hosts=hosts, no_tls=True) == ""
 
 
 @pytest.mark.parametrize("host", ["kv-2", "kv-3"])
@@ -203,15 +205,72 @@ def test_no_tls_forgets_the_saved_certificates_but_does_not_overrule_the_file(da
     assert tls_dir(data, host) == ""
 
 
-def test_a_node_that_rejoined_with_the_file_uses_tls_like_a_founder(data):
-    fill(data, 4, "kv-2", file_id=3, overrides={"tls_dir": "/flag"})
-    assert tls_dir(data, 3) == ""
+@pytest.mark.parametrize("given", [{"flags": {"tls_dir": "/certs"}}, {"in_entries": {"tls_dir": "/certs"}}])
+@pytest.mark.parametrize("node", [3, 4], ids=["founder", "rejoined"])
+def test_a_directory_that_has_run_with_tls_gives_it_up_only_when_told_to(data, given, node):
+    fill(data, node, "kv-2", file_id=3)
+    assert tls_dir(data, 3, **given) == "/certs"
+    with pytest.raises(ConfigurationError, match=r"has run with TLS.* /certs.* --no-tls$"):
+        tls_dir(data, 3)
+    assert [tls_dir(data, 3, no_tls=True), tls_dir(data, 3)] == ["", ""]
 
 
-def test_a_founder_uses_tls_only_while_its_flag_or_entry_says_so(data):
+def protection_after(data, node=3, **options):
+    _, settings = startup(data, node, **{"insecure": False} | options).resolve()
+    data.mkdir(exist_ok=True)
+    (data / datafile.FILE).touch()
+    node_files.write(data / node_files.SETTINGS, settings)
+    return settings.protection
+
+
+LOOPBACK = {"listen_client": "127.0.0.1:7401", "listen_peer": "localhost:7501"}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"flags": LOOPBACK | {"listen_client": "0.0.0.0:7401"}},
+        {"flags": LOOPBACK | {"listen_peer": "[::]:7501"}},
+        {"flags": LOOPBACK, "in_entries": {"listen_api": "10.0.0.1:7701"}},
+        {"flags": LOOPBACK, "listen_api": Address("10.0.0.1", 7701)},
+        {"no_tls": True},
+    ],
+)
+def test_a_new_directory_opens_no_plain_port_beyond_loopback_also_at_a_later_start(data, options):
+    for _ in range(2):
+        with pytest.raises(ConfigurationError, match=r"(?s)paxoskv certs.*--insecure"):
+            protection_after(data, **options)
+        assert protection_after(data, flags=LOOPBACK) == REQUIRED
+
+
+def test_a_directory_that_was_declared_insecure_keeps_starting(data):
+    assert protection_after(data, insecure=True) == WAIVED
+    assert Startup(None, 0, {"data": str(data)}).resolve()[1].protection == WAIVED
+    assert protection_after(data) == UNSTATED
+
+
+def test_a_protected_directory_needs_both_options_for_plain_text(data):
+    assert protection_after(data, flags={"tls_dir": "/certs"}) == REQUIRED
+    with pytest.raises(ConfigurationError, match="--no-tls --insecure"):
+        protection_after(data)
+    with pytest.raises(ConfigurationError, match="has run with TLS"):
+        protection_after(data, insecure=True)
+    assert protection_after(data, insecure=True, no_tls=True) == WAIVED
+
+
+@pytest.mark.parametrize("has_settings", [True, False])
+def test_a_directory_of_an_earlier_release_starts_as_before(data, has_settings):
+    fill(data, 3, "kv-2", file_id=3)
+    if not has_settings:
+        (data / node_files.SETTINGS).unlink()
+    assert [protection_after(data) for _ in range(2)] == [UNSTATED] * 2
+
+
+def test_a_crash_before_the_settings_are_saved_does_not_open_a_new_node(data):
     data.mkdir()
-    assert tls_dir(data, 3, flags={"tls_dir": "/flag"}) == "/flag"
-    assert tls_dir(data, 3) == ""
+    (data / datafile.FILE).touch()
+    assert protection_after(data, flags={"tls_dir": "/certs"}) == REQUIRED
 
 
 @pytest.mark.parametrize("prefix", ["", "listen_"])

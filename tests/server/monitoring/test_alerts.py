@@ -170,7 +170,7 @@ def test_a_critical_finding_that_every_node_reports_fires_one_alert(expect, kind
 
 def finds(kind, **condition):
     view = View([Report(1, None, READY, condition=Condition(**condition))], [1], [[1]], 60 * MINUTES)
-    return any(each.kind == kind for each in list_findings(view, [1], lacks_quorum=False))
+    return any(each.kind == kind for each in list_findings(view, [1], [1], lacks_quorum=False))
 
 
 @pytest.mark.parametrize(

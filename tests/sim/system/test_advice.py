@@ -6,10 +6,8 @@ every node's address, and is also run through each single node that can answer i
 
 import asyncio
 import contextlib
-import hashlib
 import random
 import re
-from concurrent.futures import Future
 from typing import NamedTuple
 from unittest import mock
 
@@ -19,7 +17,6 @@ import paxoskv
 from paxoskv.client.admin import members
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import AuthenticationFailed, PaxosKVError
-from paxoskv.server.auth import login
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.survey import ask_cluster, assess, view_of
@@ -27,7 +24,6 @@ from paxoskv.server.scrubber import INTERVAL_S
 from paxoskv.sim.system import disk
 from paxoskv.wire import peer_refusal, users
 from paxoskv.wire.members import Remove
-from paxoskv.wire.security import passwords
 from paxoskv.wire.security.users import Rights
 from sim.system.changes import apply, edit_settings, replace_disk, settled, write_kept
 from sim.system.faults import break_links, pause, seen_by
@@ -36,27 +32,7 @@ from sim.system.test_stop_gate import expiring
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 DETECTION_S = 8
-
-
-class InlineExecutor:
-    """Hashes passwords without a thread, which would not run in virtual time."""
-
-    def __init__(self, *_):
-        pass
-
-    def submit(self, function, *arguments):
-        future = Future()
-        future.set_result(function(*arguments))
-        return future
-
-    def shutdown(self, **_):
-        pass
-
-
-@pytest.fixture(autouse=True)
-def quick_logins(monkeypatch):
-    monkeypatch.setattr(login, "ThreadPoolExecutor", InlineExecutor)
-    monkeypatch.setattr(passwords, "_scrypt", lambda password, salt, _: hashlib.sha256(salt + password).digest())
+pytestmark = pytest.mark.usefixtures("quick_logins")
 
 
 class Site(contextlib.ExitStack):
@@ -245,6 +221,42 @@ def test_health_names_the_right_node_and_the_right_first_step(name, has_users, h
                 with contextlib.suppress(AuthenticationFailed):
                     if (health := await site.health(node)).members:
                         check_advice(health, incident)
+
+    run(script, mode)
+
+
+@pytest.mark.parametrize(
+    ("mode", "full", "killed", "restarted", "is_readable"),
+    [
+        ("paxos", [1, 2, 3], [], [], True),
+        ("paxos", [1, 2, 3], [], [1, 2, 3], True),
+        ("paxos", [2], [3], [], True),
+        ("paxos", [1], [2, 3], [], False),
+        ("raft", [1, 2, 3], [], [], True),
+        ("raft", [1, 2, 3], [], [1, 2, 3], False),
+    ],
+)
+def test_with_full_disks_health_says_that_reads_work_exactly_when_they_do(mode, full, killed, restarted, is_readable):
+    async def script(stage, kv):
+        await kv.put("stored", "1")
+        await asyncio.sleep(1)
+        site = Site(stage)
+        await site.kill(*killed)
+        await site.fill(*full)
+        await site.kill(*restarted)
+        for node in restarted:
+            stage.server(node).start()
+        await asyncio.sleep(DETECTION_S)
+        await site.write()
+        await asyncio.sleep(DETECTION_S)
+        health, value = await site.health(1, 2, 3), None
+        with contextlib.suppress(PaxosKVError):
+            value = (await kv.get("stored")).value
+        assert (health.quorum, value == b"1") == (False, is_readable)
+        assert ["reads still work" in text for text in (health.summary, health.findings[0].message)] == [
+            is_readable
+        ] * 2
+        assert ("unavailable" in health.findings[0].message) != is_readable
 
     run(script, mode)
 

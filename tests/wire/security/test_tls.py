@@ -153,24 +153,6 @@ async def test_pending_handshakes_are_limited_in_number_and_time(issue, monkeypa
             each.transport.close()
 
 
-@pytest.mark.parametrize(
-    ("host", "has_tls", "has_users", "missing"),
-    [
-        (HOST, False, False, None),
-        ("::1", False, False, None),
-        ("0.0.0.0", False, False, "TLS or users"),
-        ("::", True, False, "users"),
-        ("192.0.2.1", False, True, "TLS"),
-        ("192.0.2.1", True, True, None),
-    ],
-)
-def test_an_unsecured_node_warns_beyond_loopback(issue, host, has_tls, has_users, missing):
-    log = Mock()
-    NodeTls(issue() if has_tls else None, log).warn_if_exposed([Address(host, 1)], has_users)
-    warnings = [call.args[0] for call in log.warning.call_args_list]
-    assert warnings == ([f"listening beyond loopback without {missing}"] if missing else [])
-
-
 def test_keys_are_private_and_a_ca_is_never_overwritten(issue, tmp_path):
     keys = [issue() / tls.KEY_FILE, tmp_path / "ca" / "ca.key"]
     assert {key.stat().st_mode & 0o777 for key in keys} == {0o600}
