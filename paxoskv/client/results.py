@@ -1,6 +1,5 @@
 """Result types of the client API."""
 
-import warnings
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from paxoskv.client.mistakes import warns_if_compared_with_value
@@ -15,8 +14,7 @@ class Entry(NamedTuple):
     An entry never equals a value: `kv.get(key) == b"hello"` is false, and gives a `RuntimeWarning`. Compare
     `entry.value`, which is `bytes` even if a `str` was written.
 
-    Like any tuple with fields, an entry is true even if the key is absent. Testing the truth of such an entry gives
-    a `RuntimeWarning`. Test `entry.value is None` instead.
+    An entry is false if the key is absent, and true even if the value is empty.
 
     Attributes:
         value: The value, or `None` if the key is absent.
@@ -27,10 +25,7 @@ class Entry(NamedTuple):
     version: int
 
     def __bool__(self) -> bool:
-        if self.value is None:
-            message = "an Entry is true even though its key is absent; test `entry.value is not None` instead"
-            warnings.warn(message, RuntimeWarning, stacklevel=2)
-        return True
+        return self.value is not None
 
 
 class Found(NamedTuple, Generic[Value_co]):

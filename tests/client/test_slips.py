@@ -37,11 +37,8 @@ def test_the_blocking_client_refuses_generators_and_repeated_writes_through_the_
     assert kv.get("done").value is None
 
 
-def test_an_absent_entry_is_true_but_warns_at_the_line_that_tests_it():
-    with pytest.warns(RuntimeWarning, match="absent") as caught:
-        assert paxoskv.Entry(None, 0)
-    assert caught[0].filename == __file__
-    assert paxoskv.Entry(b"", 1)
+def test_an_entry_is_false_only_if_its_key_is_absent():
+    assert [bool(paxoskv.Entry(None, 0)), bool(paxoskv.Entry(b"", 1))] == [False, True]
 
 
 @pytest.mark.parametrize(

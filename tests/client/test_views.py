@@ -1,10 +1,10 @@
 """Views, integers, timedeltas and pages, on a real cluster. Each test runs with both clients."""
 
 import inspect
+import os
 import pickle
 import re
 import textwrap
-import warnings
 from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
@@ -242,10 +242,11 @@ class WithoutEquality:
 
 
 PICKLE = SimpleNamespace(encode=pickle.dumps, decode=pickle.loads)
+SALTED = SimpleNamespace(encode=lambda value: pickle.dumps(value) + os.urandom(8), decode=pickle.loads)
 
 
 @in_both_clients
-async def test_an_update_that_changes_its_argument_and_returns_none_deletes_with_a_warning(kv):
+async def test_an_update_that_changes_its_argument_and_returns_none_is_refused_and_keeps_the_key(kv):
     for codec, value, function in [
         (JsonCodec(list[str]), ["tea"], lambda cart: cart.append("milk")),
         (JsonCodec(list[str]), [], lambda cart: cart.append(object())),
@@ -255,26 +256,22 @@ async def test_an_update_that_changes_its_argument_and_returns_none_deletes_with
     ]:
         view = kv.view("v/", codec)
         await view.put("k", value)
-        with warnings.catch_warnings(action="error", category=RuntimeWarning), pytest.raises(RuntimeWarning):
+        with pytest.raises(paxoskv.BadRequest, match="would delete the key"):
             await view.update("k", function)
         assert await view.get("k")
-        with pytest.warns(RuntimeWarning, match="deletes the key") as warned:
-            await view.update("k", function)
-        assert warned.pop(RuntimeWarning).filename == function.__code__.co_filename
-        assert not await view.get("k")
 
 
 @in_both_clients
-async def test_an_update_that_deletes_on_purpose_does_not_warn(kv):
+async def test_an_update_that_deletes_on_purpose_is_not_refused(kv):
     for codec, stored, function in [
         (JsonCodec(), b'["tea"]', lambda cart: cart.remove("tea")),
         (JsonCodec(Point), b'{ "x": 1 }', lambda _: None),
         (PICKLE, pickle.dumps(WithoutEquality()), lambda _: None),
         (PICKLE, pickle.dumps([float("nan")]), lambda _: None),
+        (SALTED, pickle.dumps(WithoutEquality()), lambda _: None),
     ]:
         await kv.put("v/k", stored)
-        with warnings.catch_warnings(action="error", category=RuntimeWarning):
-            assert not await kv.view("v/", codec).update("k", function)
+        assert not await kv.view("v/", codec).update("k", function)
 
 
 @in_both_clients

@@ -20,7 +20,7 @@ def test_with_tls_only_the_nodes_machines_are_served_until_the_first_user_exists
     for command in (["get", "key"], ["health"]):
         refused = cluster.run(*command)
         assert refused.returncode != 0
-        assert "paxoskv user add" in refused.stdout + refused.stderr
+        assert "paxoskv user add" in refused.stdout
     curl = ["curl", "--silent", "--cacert", own.environment["PAXOSKV_TLS_CA"], "https://node1:7701/v1/kv/key"]
     assert "paxoskv user add" in cluster.app.check(*curl)
     assert "secret" in own.check(*curl)
@@ -43,7 +43,7 @@ def test_a_node_without_insecure_starts_only_as_part_of_a_cluster_that_is_open(n
     network.cut(host, cluster.hosts[1], cluster.hosts[2])
     refused = host.run(*serve)
     assert (refused.returncode, (host.directory / "data").exists()) == (2, False)
-    assert "--insecure" in refused.stderr
+    assert "--insecure" in refused.stdout
     network.heal()
     host.start(*serve)
     eventually(lambda: [each["node"] for each in cluster.status()["nodes"] if each["up"]] == [1, 2, 4], interval_s=1)

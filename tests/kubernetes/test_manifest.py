@@ -339,7 +339,7 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
         "--endpoints=paxoskv:7401",
         f"--tls-ca={load.variables['PAXOSKV_TLS_CA']}",
     ]
-    assert "no users yet" in network.hosts["clients"].run(*outside).stderr
+    assert "no users yet" in network.hosts["clients"].run(*outside).stdout
     (cluster.shell.directory / "password").write_text("secret")
     cluster.run(example(PAGE, "user add root"))
     load.variables |= {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "secret"}

@@ -1,7 +1,6 @@
 """A view's prefix and codec, and the translation of keys, values and results that every part of it shares."""
 
 import contextlib
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sized
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -18,7 +17,7 @@ V_co = TypeVar("V_co", covariant=True)
 
 @warns_if_compared_with_value
 class ViewEntry(NamedTuple, Generic[V_co]):
-    """A key's state in a `View`. Unlike an `Entry`, it is false if the key is absent.
+    """A key's state in a `View`. Like an `Entry`, it is false if the key is absent.
 
     Attributes:
         value: The decoded value, or `None` if the key is absent.
@@ -144,24 +143,26 @@ class Updater(Generic[V]):
         if self._value is not None:
             return self._scope.encode(self._key, self._value)
         if data is not None and argument is not None and self._has_unsaved_change(argument, data):
-            # The text names no key, because Python remembers every distinct warning.
-            warnings.warn(
-                "the function given to update() changed its argument but returned None, which deletes the key; "
-                "return the changed value to store it, or leave the argument unchanged to delete the key",
-                RuntimeWarning,
-                stacklevel=4,  # Above the client's update() and the view's.
+            raise BadRequest(
+                "the function given to update() changed its argument but returned None, which would delete the key; "
+                "return the changed value to store it, or leave the argument unchanged to delete the key"
             )
         return None
 
     def _has_unsaved_change(self, argument: V, data: bytes) -> bool:
-        """Whether `argument`, which was decoded from `data`, is changed and not empty. This never fails a delete."""
-        codec = self._scope.codec
-        # Neither comparison is enough alone: a class may lack `==`, and a codec that encrypts never repeats its bytes.
+        """Whether `argument`, which was decoded from `data`, is known to be changed and not empty."""
+        if isinstance(argument, Sized) and len(argument) == 0:
+            return False
+        original, again = self._scope.codec.decode(data), self._scope.codec.decode(data)
+        return self._differ(argument, original) and not self._differ(again, original)
+
+    def _differ(self, one: V, other: V) -> bool:
+        """Neither comparison is enough alone: a class may lack `==`, and encrypting never gives the same bytes."""
         with contextlib.suppress(Exception):
-            if (isinstance(argument, Sized) and len(argument) == 0) or argument == codec.decode(data):
+            if one == other:
                 return False
         with contextlib.suppress(Exception):
-            return codec.encode(argument) != codec.encode(codec.decode(data))
+            return self._scope.codec.encode(one) != self._scope.codec.encode(other)
         return True
 
     def entry(self, written: Entry) -> ViewEntry[V]:

@@ -153,7 +153,7 @@ class View(Generic[V]):
         ttl: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> ViewEntry[V]:
-        """See `Client.update`. Warns if the function returns `None` but leaves its argument changed and not empty."""
+        """See `Client.update`. Refuses a function that returns `None` but leaves its argument changed and not empty."""
         update = Updater(self._scope, key, function)
         return update.entry(await self._client.update(self.key(key), update, ttl=ttl, timeout=timeout))
 

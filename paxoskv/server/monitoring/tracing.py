@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, TextIO, cast
 
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
@@ -32,6 +32,7 @@ from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.traced_calls import TracedCalls, is_internal
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
+from paxoskv.storage.directory.datafile import FILE_MODE
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import peer
 from paxoskv.wire.security.passwords import redact_hashes
@@ -78,8 +79,12 @@ class TraceFile:
         self._rotate_bytes = max(1, bytes_max // 2)
         self._on_rotate = on_rotate
         self._truncate_partial_line()
-        self._file = path.open("a", encoding="utf-8")
+        self._file = self._open()
         self._size = path.stat().st_size
+
+    def _open(self) -> TextIO:
+        self.path.touch(FILE_MODE)  # A trace has keys and values, like a data directory.
+        return self.path.open("a", encoding="utf-8")
 
     def _truncate_partial_line(self) -> None:
         """Remove a partial last line, which a killed process may have left."""
@@ -109,7 +114,7 @@ class TraceFile:
         if self._size > self._rotate_bytes:
             self._file.close()
             self.path.replace(self.path.with_name(self.path.name + ".1"))
-            self._file = self.path.open("a", encoding="utf-8")
+            self._file = self._open()
             self._size = 0
             self._on_rotate()
 

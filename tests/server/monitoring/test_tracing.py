@@ -221,3 +221,11 @@ sys.argv = ["paxoskv", "serve", "--config", "{prepare(tmp_path, 1, free_base_por
 paxoskv.cli.main()
 """
     assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60) == "PaxosEngine\n"
+
+
+def test_only_the_owner_can_read_a_trace_and_its_rotated_file(tmp_path):
+    file = TraceFile(tmp_path / "trace", 2, lambda: None)
+    file.write("a secret value")
+    file.end_iteration()
+    file.close()
+    assert [each.stat().st_mode & 0o077 for each in tmp_path.iterdir()] == [0, 0]
