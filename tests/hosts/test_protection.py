@@ -46,5 +46,5 @@ def test_a_node_without_insecure_starts_only_as_part_of_a_cluster_that_is_open(n
     assert "--insecure" in refused.stdout
     network.heal()
     host.start(*serve)
-    eventually(lambda: [each["node"] for each in cluster.status()["nodes"] if each["up"]] == [1, 2, 4], interval_s=1)
+    eventually(lambda: [each["node"] for each in cluster.status() if each["up"]] == [1, 2, 4], interval_s=1)
     eventually(lambda: cluster.run("health", "--strict").returncode == 0, interval_s=1)
