@@ -158,7 +158,12 @@ class Merge:
             candidates = [each for each in candidates if key not in each.damage.keys]
             if candidates and not any(each.damage.has_unnamed for each in candidates):
                 candidates = [max(candidates, key=lambda each: each.recency)]
-        return max([each for each in candidates if each in copies], key=lambda each: copies[each].rank, default=None)
+        # A replay onto a stale row gives a wrong value with the right rank, so a tie goes to the sounder survivor.
+        return max(
+            [each for each in candidates if each in copies],
+            key=lambda each: (copies[each].rank, not each.damage.has_unnamed_records),
+            default=None,
+        )
 
 
 def _is_sound_voter(survivor: Survivor) -> bool:

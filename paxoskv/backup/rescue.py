@@ -2,6 +2,9 @@
 
 The result lacks votes, so a node must never run on it. Rows come from the table and key names from its index. Each is a
 B-tree of its own, so one usually names what the other has lost. Free pages are never searched: they hold old values.
+
+A lost write leaves rows that are stale but intact, and only the totals reveal it. A damaged row counts towards them
+with its stored checksum. If they still differ, as they do once a checksum is gone with its page, any row may be stale.
 """
 
 import asyncio
@@ -42,7 +45,7 @@ class Damage:
     keys: set[bytes] = field(default_factory=set)
     """The keys whose record is unreadable."""
     has_unnamed_records: bool = False
-    """Whether any other key may have lost its record in the database too."""
+    """Whether any other key may have lost its record in the database too, or may have a stale one."""
     has_lost_changes: bool = False
     """Whether the journal may have lost records."""
 
@@ -162,9 +165,9 @@ async def _write_database(
         target.execute("COMMIT")
         [found] = target.execute("SELECT count(*), ifnull(sum(crc), 0) FROM records")
     damage.keys = rows.lost
-    if expected is not None and not rows.lost:
-        # Every row has a valid checksum, so nothing tells which ones a lost write has left stale.
-        damage.has_unnamed_records |= not expected.matches(totals.Sum(*found))
+    if expected is not None and not expected.matches(totals.Sum(*found).plus(rows.sum_of_damaged())):
+        damage.has_unnamed_records = True
+        damage.problems.append(f"{path} may have stale rows: what can be read does not add up to what was written")
     damage.has_unnamed_records |= not rows.are_all_named
 
 
@@ -176,6 +179,8 @@ class _RowCopier:
         self.lost: set[bytes] = set()
         self.are_all_named = False
         """Whether the table or the index was read in full, with every key intact."""
+        self._damaged_crcs: dict[int, int] = {}
+        """The stored checksums of the damaged rows, by rowid, because both walks may find a row."""
         self._source = source
         self._target = target
 
@@ -183,6 +188,10 @@ class _RowCopier:
         """Do the work, yielding after each row."""
         yield from self._walk_table()
         yield from self._walk_index()
+
+    def sum_of_damaged(self) -> totals.Sum:
+        """Add up the rows that were found but not intact. Call it after `copy`."""
+        return totals.Sum.of(self._damaged_crcs.values())
 
     def _read(self, sql: str, *parameters: object) -> list[Any] | None:
         """Return None if the query hits damage."""
@@ -199,14 +208,16 @@ class _RowCopier:
                 position, failures = position + (1 << failures // _PROBES_PER_STRIDE), failures + 1
             else:
                 position, failures = rows[0][0] + 1, 0
-                named += self._take(*rows[0][1:])
+                named += self._take(*rows[0])
             yield
         # A corrupt rowid can make the walk jump over rows without an error.
         self.are_all_named = self._read("SELECT count(crc IS NULL) FROM records NOT INDEXED") == [(named,)]
 
-    def _take(self, key: Any, guard: Any, crc: Any, record: Any) -> bool:
+    def _take(self, rowid: int, key: Any, guard: Any, crc: Any, record: Any) -> bool:
         """Copy a row if it is intact. Return whether its key is."""
         if not checksum.is_record(key, record, crc):
+            if type(crc) is int:
+                self._damaged_crcs[rowid] = crc
             if is_named := _is_key(key, guard):
                 self.lost.add(key)
             return is_named
@@ -240,7 +251,7 @@ class _RowCopier:
     def _ensure_copied(self, key: bytes, rowid: Any) -> bool:
         if not self._has(key):
             for row in self._read(_ROW.format("="), rowid) or ():
-                self._take(*row[1:])
+                self._take(*row)
             if not self._has(key):
                 self.lost.add(key)
                 return False

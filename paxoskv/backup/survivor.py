@@ -35,7 +35,7 @@ from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
 from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
-from paxoskv.storage.directory import datafile, lost_votes
+from paxoskv.storage.directory import datafile, integrity, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
@@ -301,6 +301,10 @@ async def open_copy(
             (copy / datafile.FILE).unlink()  # Frees its space.
         opened = rebuilt if damage.problems else copy
         identity = datafile.read_identity(opened / datafile.FILE)
+        if not skips_damage and (copy / datafile.FILE).stat().st_size > integrity.CHECKED_BYTES_MAX:
+            # A node leaves the totals of a large database to its scrub, and only they reveal a stale row.
+            report(f"verifying {directory}")
+            integrity.check_content(copy / datafile.FILE, 0, None)
         storage = await SqliteStorage.open(opened, identity)
         try:
             yield (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage, remains)

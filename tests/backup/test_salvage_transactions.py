@@ -12,6 +12,7 @@ from sim.system import scripted
 
 from paxoskv.backup.decisions import Decided, Decisions
 from paxoskv.backup.merge import Merge
+from paxoskv.backup.rescue import Damage
 from paxoskv.backup.survivor import Record
 from paxoskv.core import guard
 from paxoskv.core.cluster.map import ClusterMap, Member
@@ -167,7 +168,7 @@ class Replica:
         self.node, self.recency, self._records = node, (1, node), records
         self.storage = SimpleNamespace(identity=SimpleNamespace(mode=mode), membership=SimpleNamespace(joining=False))
         self.lost_votes = ""
-        self.damage = SimpleNamespace(keys=(), has_unnamed=False)
+        self.damage = Damage()
         self.cluster_map = ClusterMap.initial([Member(number) for number in (1, 2, 3)])
 
     def usable_slots(self, newest, needs_spares):

@@ -1,15 +1,20 @@
 """A rescue keeps every readable row, and either names the other keys or admits that it cannot."""
 
+import asyncio
 import contextlib
 import random
 import shutil
 import sqlite3
+import tempfile
+from pathlib import Path
 
 import pytest
+from harness.rules import Rules
 
 from paxoskv.backup.rescue import Damage, rescue
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
+from paxoskv.storage.database import checksum
 from paxoskv.storage.database.schema import PAGE_BYTES
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.journal import journal
@@ -17,6 +22,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 
 RECORDS = {b"key-%04d" % n: b"record-%04d" % n * (900 if n % 200 == 7 else 9) for n in range(800)}
 ROWS = [b"row-%d" % n for n in range(3)]
+rules = Rules()
 
 
 @pytest.fixture(autouse=True)
@@ -70,8 +76,28 @@ async def test_the_rows_beyond_a_wiped_page_are_kept(tmp_path, loses_table, lose
     gone = {key for key in RECORDS if key in page}
     assert (records, rows) == ({key: RECORDS[key] for key in RECORDS.keys() - gone}, ROWS)
     assert damage.problems
-    assert damage.has_unnamed == (loses_table and loses_index)
-    assert damage.keys == (set() if damage.has_unnamed else gone)
+    # Without the page's checksums, the totals cannot show that the other rows are current.
+    assert damage.has_unnamed == loses_table
+    assert damage.keys == (set() if loses_index else gone)
+
+
+@rules.catches(
+    "salvage", "no totals after a loss", "backup.rescue:_write_database", "expected is not None", "not rows.lost", True
+)
+@rules.catches(
+    "salvage", "damaged rows uncounted", "backup.rescue:_write_database", ".plus(rows.sum_of_damaged())", "", False
+)
+@pytest.mark.parametrize("has_stale_row", [False, True])
+def test_the_totals_tell_whether_a_damaged_row_is_the_only_loss(has_stale_row):
+    with tempfile.TemporaryDirectory() as folder:
+        path = asyncio.run(create(Path(folder, "node")))
+        with contextlib.closing(sqlite3.connect(path)) as database, database:
+            database.execute("UPDATE records SET record = x'00' WHERE key = ?", (b"key-0300",))
+            if has_stale_row:
+                stale = (b"old", checksum.of_record(b"key-0500", b"old"), b"key-0500")
+                database.execute("UPDATE records SET record = ?, crc = ? WHERE key = ?", stale)
+        damage, _, _ = asyncio.run(rescued(path.parent))
+    assert (damage.keys, damage.has_unnamed) == ({b"key-0300"}, has_stale_row)
 
 
 async def test_a_row_with_a_damaged_key_is_named_by_the_index(tmp_path):
@@ -116,3 +142,6 @@ async def test_random_damage_never_yields_a_wrong_record_or_an_unreported_loss(t
             assert damage.has_unnamed or RECORDS.keys() - records.keys() <= damage.keys, trial
             usable += 1
     assert usable > 30
+
+
+test_mutant = rules.mutant_test()

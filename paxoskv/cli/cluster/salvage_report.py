@@ -79,7 +79,7 @@ def print_damage(result: "Salvaged") -> None:
         if directory.is_skipped:
             warn(f"{_shown(directory.directory)} was skipped")
         elif directory.has_unnamed:
-            warn(f"{_shown(directory.directory)} may have lost records or changes whose keys are unknown")
+            warn(f"{_shown(directory.directory)} may have lost or stale records whose keys are unknown")
     for outcome, heading in _HEADINGS.items():
         if keys := [each for each in result.damaged_keys if each.outcome == outcome]:
             warn(f"damaged keys {heading}: {len(keys):,}")
