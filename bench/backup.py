@@ -38,7 +38,7 @@ def measure(quick: bool) -> Figures:
         with path.open("wb") as stream:
             writer = file.Writer(stream, file.Header("bench", "paxos", time.time_ns() // 1_000_000))
             writer.add((b"key/%012d" % number, os.urandom(100), 1, 0) for number in range(keys))
-            writer.finish(0)
+            writer.finish(0, file.Users(exist=False))
         for mode, cache in itertools.product(MODE_NAMES, _CACHES[:1] if quick else _CACHES):
             row = f"{mode}, cache of {cache}"
             configuration = prepare(Path(directory, f"{mode}-{cache}"), 3, free_base_port(3), mode)

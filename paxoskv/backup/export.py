@@ -23,6 +23,7 @@ from paxoskv.backup.catch_up import CatchUp
 from paxoskv.backup.changes import Changes, temporary_changes
 from paxoskv.backup.pages import find_splits, read_checked_page, read_page
 from paxoskv.backup.read_ahead import ReadAhead
+from paxoskv.backup.replacement import Finished
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.backup.users import read_users
 from paxoskv.client.client import Client
@@ -39,15 +40,14 @@ async def export(
     kv: Client,
     path: Path,
     report: Callable[[str], None],
-    on_empty: Callable[[], None] = lambda: None,
     on_doubt: Callable[[str], None] = lambda reason: None,
-    on_users: Callable[[file.Users], None] = lambda users: None,
+    choose_target: Callable[[Finished], Path] | None = None,
+    omits_users: bool = False,
 ) -> int:
     """Write every key to `path` and return their number. On any error, `path` is unchanged.
 
-    `on_empty` is called just before a backup without keys replaces `path`. `on_doubt` is called, with the reason, once
-    it is clear that the backup may hold part of a transaction. Either may raise to end the backup.
-    `on_users` gets what the file will say about users.
+    `on_doubt` is called, with the reason, once it is clear that the backup may hold part of a transaction.
+    `choose_target` is called last, and may name another file beside `path`. Either may raise to end the backup.
     """
     source = await _check_source(kv)
     if source.collected is None:
@@ -65,24 +65,23 @@ async def export(
             await catch_up.finish()
         finally:
             await catch_up.close()
-        users = await with_retries(partial(read_users, kv))
-        on_users(users)
+        users = await with_retries(partial(read_users, kv, omits_users))
         # Check again: a scan silently omits keys once the read right for them is revoked.
         source = await _check_source(kv)
         collected = source.collected
         if collected is None or not is_complete:
             read_bound = partial(_highest_version, kv, not is_complete, report)
             collected = max(await with_retries(partial(_ask_nodes, source, read_bound)), default=0)
-        writer.finish(max(scanned, collected, source.version_floor, catch_up.highest_version), users)
+        trailer = writer.finish(max(scanned, collected, source.version_floor, catch_up.highest_version), users)
         if changes.has_values or catch_up.doubt != header.not_atomic_reason:
             reader = file.Reader(draft.stream, draft.path.name)
             draft = files.enter_context(file.draft_of(path))
-            writer = file.Writer(draft.stream, _with_doubt(header, catch_up.doubt))
-            await _copy_with_changes(reader, writer, changes, report)
-        if not writer.keys:
-            on_empty()
+            header = _with_doubt(header, catch_up.doubt)
+            trailer = await _copy_with_changes(reader, file.Writer(draft.stream, header), changes, report)
+        if choose_target is not None:
+            draft = draft._replace(target=choose_target(Finished(header, trailer, source.version_floor)).resolve())
         draft.publish()
-    return writer.keys
+    return trailer.keys
 
 
 def _with_doubt(header: file.Header, doubt: str) -> file.Header:
@@ -109,20 +108,21 @@ async def _copy_keys(
 
 async def _copy_with_changes(
     scanned: file.Reader, writer: file.Writer, changes: Changes, report: Callable[[str], None]
-) -> None:
+) -> file.Trailer:
     entries = changes.apply(chain.from_iterable(scanned.blocks()))
     for first in entries:
         writer.add(chain([first], islice(entries, wire.BLOCK_KEYS_MAX)))
         report(f"wrote {writer.keys:,} keys to the final file")
         await asyncio.sleep(0)  # Lets Ctrl-C through.
-    writer.finish(scanned.trailer.highest_version, scanned.trailer.users)
+    return writer.finish(scanned.trailer.highest_version, scanned.trailer.users)
 
 
 async def _make_header(kv: Client) -> file.Header:
     statuses = await kv.status()
     for status in statuses:
         if "mode" in status:
-            return file.Header(status["cluster"], status["mode"], versions.current_time_ms(statuses))
+            now_ms, cluster_id = versions.current_time_ms(statuses), status.get("cluster_id") or ""
+            return file.Header(status["cluster"], status["mode"], now_ms, cluster_id=cluster_id)
     raise NotReached("no node reported its status; check the endpoints")
 
 

@@ -6,11 +6,10 @@ last checksum identifies the file.
 
 import contextlib
 import hashlib
-import itertools
 import os
 import struct
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
@@ -51,6 +50,8 @@ class Header(Struct, frozen=True):
     atomic: bool | None = None
     """Whether the file holds each transaction wholly or not at all. None if its writer knew nothing of transactions."""
     not_atomic_reason: str = ""
+    cluster_id: str = ""
+    """Tells apart clusters of the same name. Empty if unknown."""
 
 
 class Users(Struct, frozen=True):
@@ -66,6 +67,11 @@ class Users(Struct, frozen=True):
     def of(cls, table: UserTable) -> "Users":
         """Include a table, without the ids of changes that concern only its cluster."""
         return cls(exist=True, table=msgspec.structs.replace(table, recent_changes=()))
+
+    @property
+    def needed_login(self) -> bool:
+        """Whether the cluster's keys needed a login, or may have."""
+        return self.exist is not False and not (self.table and self.table.allows_anonymous)
 
     @property
     def count(self) -> int:
@@ -117,10 +123,12 @@ class Writer:
             self._highest_version = max(self._highest_version, version)
             self.keys += 1
 
-    def finish(self, highest_version: int, users: Users = _UNRECORDED_USERS) -> None:
+    def finish(self, highest_version: int, users: Users = _UNRECORDED_USERS) -> Trailer:
         """Complete the file. `highest_version` accounts for versions that no entry has."""
         self._flush_block()
-        self._write_frame(TRAILER, Trailer(self.keys, max(highest_version, self._highest_version), users))
+        trailer = Trailer(self.keys, max(highest_version, self._highest_version), users)
+        self._write_frame(TRAILER, trailer)
+        return trailer
 
     def _flush_block(self) -> None:
         if self._block:
@@ -180,18 +188,33 @@ class Reader:
             raise self._damaged("data follows the trailer")
         self.trailer = frame
 
+    def skip_to_trailer(self) -> Trailer:
+        """Return the trailer without reading the blocks, and therefore without verifying its checksum."""
+        while True:
+            kind, size = self._read_head((BLOCK, TRAILER))
+            if kind == TRAILER:
+                trailer: Trailer = self._decode(self._read(size), Trailer)
+                return trailer
+            self._stream.seek(size + self._hash.digest_size, os.SEEK_CUR)
+
     def _read_frame(self, types: dict[bytes, Any]) -> Any:
-        head = self._read(_FRAME.size)
-        kind, size = _FRAME.unpack(head)
-        if kind not in types or size > _PAYLOAD_BYTES_MAX:
-            raise self._damaged("invalid frame header")
+        kind, size = self._read_head(types)
         payload = self._read(size)
-        self._hash.update(head)
+        self._hash.update(_FRAME.pack(kind, size))
         self._hash.update(payload)
         if self._read(self._hash.digest_size) != self.digest:
             raise self._damaged("checksum mismatch")
+        return self._decode(payload, types[kind])
+
+    def _read_head(self, kinds: Container[bytes]) -> tuple[bytes, int]:
+        kind, size = _FRAME.unpack(self._read(_FRAME.size))
+        if kind not in kinds or size > _PAYLOAD_BYTES_MAX:
+            raise self._damaged("invalid frame header")
+        return kind, size
+
+    def _decode(self, payload: bytes, payload_type: Any) -> Any:
         try:
-            return msgspec.msgpack.decode(payload, type=types[kind])
+            return msgspec.msgpack.decode(payload, type=payload_type)
         except (msgspec.DecodeError, ValueError, RecursionError):
             raise self._damaged("malformed frame") from None
 
@@ -207,30 +230,22 @@ class Reader:
         )
 
 
-def may_have_keys(path: Path) -> bool:
-    """Whether the file is a backup with keys, or may be one but cannot be read."""
+def is_backup(path: Path) -> bool:
+    """Whether the file exists and starts like a backup. Raises OSError."""
     try:
         with path.open("rb") as stream:
-            return stream.read(len(MAGIC)) == MAGIC and any(Reader(stream, path.name).blocks())
+            return stream.read(len(MAGIC)) == MAGIC
     except FileNotFoundError:
         return False
-    except (OSError, StorageError):
-        return True
 
 
-def keep_previous(path: Path) -> Path:
-    """Durably give the file an unused name beside its own, and return that. Raises OSError."""
-    path = path.resolve()
-    names = (f"{path.name}.previous{f'-{number}' if number > 1 else ''}" for number in itertools.count(1))
-    kept = next(each for each in map(path.with_name, names) if not os.path.lexists(each))
-    try:
-        os.link(path, kept)
-    except FileExistsError:
-        return keep_previous(path)
-    except OSError:
-        os.rename(path, kept)  # The file system has no hard links.
-    fsync.sync_path(path.parent)
-    return kept
+def read_ends(path: Path) -> tuple[Header, Trailer] | None:
+    """Read a backup's description quickly, or return None if `path` is no backup. Raises OSError or StorageError."""
+    if not is_backup(path):
+        return None
+    with path.open("rb") as stream:
+        reader = Reader(stream, path.name)
+        return reader.header, reader.skip_to_trailer()
 
 
 class Draft(NamedTuple):

@@ -81,7 +81,8 @@ class Salvaged(NamedTuple):
 async def salvage(
     directories: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool = False
 ) -> Salvaged:
-    """Write the newest surviving value of every key to `path`. Temporary copies are made beside it."""
+    """Write the newest surviving value of every key to the new file `path`. Temporary copies are made beside it."""
+    _check_unused(path)
     _check_paths(directories, path, skips_damage)
     try:
         return await _salvage(directories, path, report, skips_damage)
@@ -140,6 +141,11 @@ async def _salvage(
         if not survivors:
             raise StorageError(f"no directory is readable: {'; '.join(each.problems[0] for each in skipped)}")
         return await _write_backup(survivors, skipped, pieces, path, report)
+
+
+def _check_unused(path: Path) -> None:
+    if path.exists():
+        raise ConfigurationError(f"{path} exists and may be the better backup; give another --out")
 
 
 def _check_paths(directories: Sequence[Path], path: Path, skips_damage: bool) -> None:
@@ -225,6 +231,7 @@ async def _write_backup(
         damaged=bool(damaged),
         atomic=False,
         not_atomic_reason="a salvage cannot tell which writes reached only lost nodes",
+        cluster_id=merge.newest.storage.metadata.get("cluster_id", ""),
     )
     last_restore, users = None, _explain_absent_users(survivors, merge)
     with file.replace_atomically(path) as stream:
@@ -240,6 +247,7 @@ async def _write_backup(
                 report(f"saved {writer.keys:,} keys")
         highest = [await survivor.highest_version() for survivor in survivors]
         writer.finish(max(merge.decisions.highest_version, *highest), users)
+        _check_unused(path)  # A salvage can take hours.
     nodes = sorted(survivor.node for survivor in survivors)
     missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
     uncertain = _ranges(merge.uncertain_slots())

@@ -2,11 +2,13 @@
 
 Users are restored before the first key, so that no interruption leaves keys open to anyone. The keys then need a login.
 A cluster without users therefore gets those of the backup only from an operator who has an admin's password.
+A cluster that has its own users gets them only on request, because they may include people who have no access to it.
 """
 
+import asyncio
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from paxoskv.backup import file
@@ -17,12 +19,16 @@ from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.nodes.credentials import PASSWORD_VARIABLE, USER_VARIABLE, Credentials
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, PermissionDenied
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, PaxosKVError, PermissionDenied
 from paxoskv.wire import backup as wire
 from paxoskv.wire.security.users import UserTable
-from paxoskv.wire.users import IS_LOGIN_REQUIRED, LIST, ListedRights
+from paxoskv.wire.users import IS_LOGIN_REQUIRED, LIST, OWN_RIGHTS, ListedRights
 
 _NOT_ADMIN: Final = (AuthenticationFailed, PermissionDenied)
+_OUTDATED_USERS_S_MAX: Final = 10.0
+"""How long a node may serve keys by an earlier table of users: `server.auth.user_store.VALID_S`."""
+_PROBE_PAUSE_S: Final = 0.05
+_OPEN_KEYS: Final = "or add --without-users to let anyone read and change the keys"
 
 
 class _Answer(NamedTuple):
@@ -42,18 +48,20 @@ async def has_users(kv: Client) -> bool:
         return True  # Without users, every client is an admin.
 
 
-async def is_open(kv: Client) -> bool:
-    """Whether the cluster is known to serve keys without a login."""
+async def _requires_login(kv: Client) -> bool:
+    """Whether a cluster that has users refuses anonymous clients. `kv` must be an admin's."""
     try:
-        return not await has_users(kv) or not await call(kv, IS_LOGIN_REQUIRED, None, bool)
-    except (BadRequest, *_NOT_ADMIN):  # A release without that call has no anonymous access either.
-        return False
+        return await call(kv, IS_LOGIN_REQUIRED, None, bool)
+    except BadRequest:  # A release without that call has no anonymous access either.
+        return True
 
 
-async def read_users(kv: Client) -> file.Users:
-    """Return the cluster's users, or the reason why this client cannot have them."""
+async def read_users(kv: Client, omits_table: bool = False) -> file.Users:
+    """Return the cluster's users, or the reason why the backup lacks them."""
     if not await has_users(kv):
         return file.Users(exist=False)
+    if omits_table:
+        return file.Users(exist=True, omitted_reason="it was taken with --without-users")
     try:
         answer = await _ask_upgraded_node(kv)
     except _NOT_ADMIN:
@@ -80,12 +88,63 @@ async def _ask_upgraded_node(kv: Client) -> _Answer | None:
 def require_users(users: file.Users) -> UserTable:
     """Return the table of a backup. Raises BadRequest if it has none."""
     if users.table is None:
-        reason = "its cluster had none" if users.exist is False else users.omitted_reason
         raise BadRequest(
-            f"the backup has no users ({reason if reason.isprintable() else ascii(reason)}); add any that you need "
-            "with `paxoskv user add`, then restore without --with-users"
+            f"{_describe_absence(users)}; add any that you need with `paxoskv user add`, then restore without "
+            "--with-users"
         )
     return UserTable().merge(users.table)
+
+
+def _describe_absence(users: file.Users) -> str:
+    reason = "its cluster had none" if users.exist is False else users.omitted_reason
+    return f"the backup has no users ({reason if reason.isprintable() else ascii(reason)})"
+
+
+async def should_restore_users(connect: Callable[..., Client], saved: file.Users) -> bool:
+    """Decide for a restore that has neither --with-users nor --without-users. This writes nothing.
+
+    Raises BadRequest if the restore would open keys that may have needed a login, or leave out one of the file's users.
+    """
+    if saved.exist is False:
+        return False
+    async with connect(user="") as anonymous:
+        is_new = not await has_users(anonymous)
+    if is_new and saved.table is not None:
+        return True
+    had_users = f"{_describe_absence(saved)}, but its cluster {'had' if saved.exist else 'may have had'} some"
+    if is_new:
+        raise BadRequest(f"{had_users}; first add an admin with `paxoskv user add NAME --admin`, {_OPEN_KEYS}")
+    async with connect() as kv:
+        present = await call(kv, LIST, None, dict[str, ListedRights])
+        if saved.needed_login and not await _requires_login(kv):
+            raise BadRequest(
+                "the backup's keys may have needed a login, but this cluster allows anonymous access; first run "
+                f"`paxoskv user require-login`, {_OPEN_KEYS}"
+            )
+    # An interrupted restore has added all users at once, so its repetition passes.
+    if saved.table is not None and (absent := sorted(require_users(saved).users.keys() - present.keys())):
+        raise BadRequest(
+            f"the cluster has its own users, but not these from the backup: {', '.join(absent)}; add --with-users to "
+            "give them their old passwords and rights here, or --without-users to leave them out"
+        )
+    return False
+
+
+async def wait_until_protected(anonymous: Client, members: Iterable[int]) -> None:
+    """In a cluster that requires a login, wait until no member can still serve keys by an earlier, open table."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_OUTDATED_USERS_S_MAX):
+            for node in members:
+                while not await _refuses_anonymous(anonymous, node):  # noqa: ASYNC110 (another process decides)
+                    await asyncio.sleep(_PROBE_PAUSE_S)
+
+
+async def _refuses_anonymous(anonymous: Client, node: int) -> bool:
+    try:
+        await call(anonymous, OWN_RIGHTS, None, ListedRights, node=node)
+    except PaxosKVError as error:
+        return isinstance(error, AuthenticationFailed)
+    return False
 
 
 async def restore_users(connect: Callable[..., Client], contents: file.Reader) -> wire.RestoredUsers:
@@ -106,14 +165,17 @@ def _check_admin_login(table: UserTable, login: Credentials) -> None:
     if login.user not in admins or not admins[login.user].password.matches(os.fsencode(login.password)):
         raise AuthenticationFailed(
             f"the backup's users would lock you out; set {USER_VARIABLE} and {PASSWORD_VARIABLE} to a valid login of "
-            f"one of its admins ({', '.join(sorted(admins))}), or restore into an empty cluster to which you have "
-            "added your own with `paxoskv user add NAME --admin`"
+            f"one of its admins ({', '.join(sorted(admins))}), or first add your own admin with "
+            f"`paxoskv user add NAME --admin` and restore with --with-users, {_OPEN_KEYS}"
         )
 
 
 async def _send_users(kv: Client, request: wire.RestoreUsers) -> wire.RestoredUsers:
     if (answer := await _ask_upgraded_node(kv)) is None:
-        raise BadRequest("--with-users needs a node of a release after 0.3.0, and none answered; upgrade the cluster")
+        raise BadRequest(
+            "restoring users needs a node of a release after 0.3.0, and none answered; upgrade the cluster, or add "
+            "the users with `paxoskv user add` and restore with --without-users"
+        )
     try:
         return await call(
             kv, wire.RESTORE_USERS, request, wire.RestoredUsers, node=answer.node, timeout=CALL_TIMEOUT_S, is_write=True

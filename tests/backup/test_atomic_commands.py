@@ -5,7 +5,7 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.backups import read_backup, run, write_backup
+from harness.backups import NO_USERS, read_backup, run, write_backup
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
@@ -22,14 +22,18 @@ def test_a_file_of_an_older_release_is_restored_with_a_warning_unless_atomicity_
     result = run(None, "restore", path, "--dry-run", "--json")
     assert json.loads(result.stdout)["atomic"] is None
     assert "older release" in result.stderr
-    assert "omit --require-atomic" in run(None, "restore", path, "--dry-run", "--require-atomic", code=3).stderr
+    assert "--require-atomic" in run(None, "restore", path, "--dry-run", "--require-atomic", code=3).stderr
     assert not run(None, "restore", write_backup(path, []), "--dry-run", "--require-atomic").stderr
 
 
 def test_the_reason_in_a_file_is_shown_as_text(tmp_path):
     with file.replace_atomically(tmp_path / "backup") as stream:
-        file.Writer(stream, file.Header("", "paxos", 1, atomic=False, not_atomic_reason="a\n\x1b[2J")).finish(0)
-    assert run(None, "restore", tmp_path / "backup", "--dry-run").stderr.endswith("a\\x0a\\x1b[2J\n")
+        file.Writer(stream, file.Header("", "paxos", 1, atomic=False, not_atomic_reason="a\n\x1b[2J")).finish(
+            0, NO_USERS
+        )
+    assert run(None, "restore", tmp_path / "backup", "--dry-run", "--allow-non-atomic").stderr.endswith(
+        "a\\x0a\\x1b[2J\n"
+    )
 
 
 def test_a_backup_during_transfers_restores_the_total_and_one_without_a_node_is_marked(tmp_path, monkeypatch):
@@ -63,11 +67,13 @@ def test_a_backup_during_transfers_restores_the_total_and_one_without_a_node_is_
         monkeypatch.setattr(reports, "_CONTACT_S_MAX", 0.3)
         before = path.read_bytes()
         assert "did not answer" in run(cluster, "backup", path, "--require-atomic", code=3).stderr
-        assert path.read_bytes() == before
-        assert run(cluster, "backup", path).stdout.endswith("(consistent per key only)\n")
-        saved = run(cluster, "backup", path, "--json")
+        partial = tmp_path / "backup.partial"
+        assert not partial.exists()
+        assert run(cluster, "backup", path, code=3).stdout.endswith(f"{partial} (consistent per key only)\n")
+        assert (path.read_bytes(), len(read_backup(partial)[0])) == (before, 2 * len(ACCOUNTS))
+        saved = run(cluster, "backup", path, "--allow-non-atomic", "--json")
     assert len(read_backup(path)[0]) == 2 * len(ACCOUNTS)
-    for result in (saved, run(None, "restore", path, "--dry-run", "--json")):
+    for result in (saved, run(None, "restore", path, "--dry-run", "--allow-non-atomic", "--json")):
         assert "consistent per key only" in result.stderr
         assert json.loads(result.stdout)["atomic"] is False
         assert "did not answer" in json.loads(result.stdout)["not_atomic_reason"]

@@ -234,7 +234,7 @@ def test_a_backup_goes_on_without_a_paused_node(sharded, tmp_path):
     run(sharded, "backup", tmp_path / "backup")
     sharded.signal(2, signal.SIGSTOP)
     try:
-        run(sharded, "backup", tmp_path / "backup")
+        run(sharded, "backup", tmp_path / "backup", "--allow-non-atomic")
     finally:
         sharded.signal(2, signal.SIGCONT)
     assert read_backup(tmp_path / "backup")[0] == expected
@@ -245,8 +245,8 @@ def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup_and_restore(
         expected = {b"%d" % number: (b"v", kv.put(b"%d" % number, "v"), 0) for number in range(20)}
     sharded.kill(2)
     try:
-        run(sharded, "backup", tmp_path / "backup")
-        run(clear(sharded), "restore", tmp_path / "backup", "--timeout", 3)
+        run(sharded, "backup", tmp_path / "backup", "--allow-non-atomic")
+        run(clear(sharded), "restore", tmp_path / "backup", "--allow-non-atomic", "--timeout", 3)
         assert contents(sharded).keys() == expected.keys()
         result = run(sharded, "compact", "--node", 2, "--node", 3, "--timeout", 3, code=3)
     finally:
@@ -267,7 +267,7 @@ def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_pat
         run(cluster, "put", "key", "value", **root)
         assert "read right for all keys" in run(cluster, "backup", path, code=3, **shop).stderr
         assert not path.exists()
-        run(cluster, "backup", path, **reader)
+        run(cluster, "backup", path, "--without-users", **reader)
         run(cluster, "delete", "key", **root)
         assert "admin right" in run(cluster, "restore", path, code=3, **reader).stderr
         assert "admin right" in run(cluster, "restore", "--abandon", code=3, **reader).stderr

@@ -1,4 +1,4 @@
-"""Commands that would destroy copies of keys ask first on a terminal, and warn in a script."""
+"""Commands that would destroy copies of keys ask first on a terminal, and warn or refuse in a script."""
 
 import json
 import subprocess
@@ -41,39 +41,36 @@ def test_an_empty_backup_replaces_one_with_keys_only_with_consent(cluster, tmp_p
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_an_empty_backup_with_json_does_not_ask_and_keeps_the_target_of_a_link(cluster, tmp_path):
+def test_an_empty_backup_with_json_does_not_ask_and_is_saved_beside_the_target_of_a_link(cluster, tmp_path):
     delete_all_keys(cluster)
     target, link = write_backup(tmp_path / "target", [(b"key", b"", 1, 0)]), tmp_path / "link"
     link.symlink_to(target)
-    assert json.loads(on_terminal(cluster, ["backup", link, "--json"], b"target.previous")[1])["keys"] == 0
-    assert (link.readlink(), read_backup(link)[0]) == (target, {})
-    assert list(read_backup(tmp_path / "target.previous")[0]) == [b"key"]
+    code, output = on_terminal(cluster, ["backup", link, "--json"], b"add --yes")
+    assert (code, json.loads(output)["file"]) == (3, str(tmp_path / "target.partial"))
+    assert (link.readlink(), list(read_backup(link)[0])) == (target, [b"key"])
 
 
-def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_keys(cluster, tmp_path, monkeypatch):
+def test_in_a_script_an_empty_backup_replaces_no_file_that_may_have_keys(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(backup, "_PROGRESS_INTERVAL_S", 600)  # A slow backup would print its progress.
     delete_all_keys(cluster)
     path = tmp_path / "backup"
     intact = write_backup(path, [(b"key", b"", 1, 0)]).read_bytes()
-    for previous, name in ((intact, "backup.previous"), (intact[:40], "backup.previous-2")):
+    for previous in (intact, intact[:40]):
         path.write_bytes(previous)
-        result = run(cluster, "backup", path, "--json")
-        assert json.loads(result.stdout).keys() == {
-            "file",
-            "keys",
-            "bytes",
-            "atomic",
-            "not_atomic_reason",
-            "had_users",
-            "users",
-            "users_omitted_reason",
-        }
-        assert result.stderr.endswith(f"kept as {tmp_path / name}\n")
-        assert ((tmp_path / name).read_bytes(), read_backup(path)[0]) == (previous, {})
-    assert run(cluster, "backup", path).stderr == ""
-    path.write_bytes(intact)
+        assert "the cluster is empty" in run(cluster, "backup", path, code=3).stderr
+        assert (path.read_bytes(), read_backup(tmp_path / "backup.partial")[0]) == (previous, {})
     assert run(cluster, "backup", path, "--yes").stderr == ""
-    assert len(list(tmp_path.iterdir())) == 3
+    assert json.loads(run(cluster, "backup", path, "--json").stdout).keys() == {
+        "file",
+        "keys",
+        "bytes",
+        "atomic",
+        "not_atomic_reason",
+        "had_users",
+        "users",
+        "users_omitted_reason",
+    }
+    assert list(tmp_path.iterdir()) == [path]
 
 
 def test_fewer_copies_need_consent_on_a_terminal_and_cause_a_warning_in_a_script(cluster, monkeypatch):

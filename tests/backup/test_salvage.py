@@ -110,5 +110,5 @@ def test_a_sharded_salvage_names_missing_slots_and_ignores_former_replicas(tmp_p
     lost = {key for key in KEYS for first, last in summary["missing_slots"] if first <= key_slot(key) <= last}
     assert 0 < len(lost) < len(KEYS)
     assert saved.keys() == set(KEYS) - lost
-    assert "keys are missing" in run(None, "restore", summary["file"], "--dry-run").stderr
+    assert "keys are missing" in run(None, "restore", summary["file"], "--dry-run", code=3).stderr
     assert salvage(tmp_path, "former")[2]["missing_slots"], "the first map is known without cluster.toml"

@@ -7,16 +7,21 @@ import os
 import shutil
 import sqlite3
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from compat.release import FIRST, MODES, SECOND, unpack_data
 from harness.backups import read_backup, run
 from harness.mutants import Mutant, planted
+from harness.processes import running_cluster
 
+from paxoskv.backup.merge import Merge
+from paxoskv.backup.rescue import Damage
+from paxoskv.backup.survivor import Record
 from paxoskv.core.errors import StorageError
 from paxoskv.core.system_keys import MAP_KEY, RESTORE_KEY, USERS_KEY
 from paxoskv.storage.database import checksum
-from paxoskv.storage.directory import datafile, lost_votes
+from paxoskv.storage.directory import datafile, integrity, lost_votes
 from paxoskv.storage.journal import journal
 
 KEY, DELETED = b"checkpointed/overwritten", b"checkpointed/deleted"
@@ -93,7 +98,7 @@ def test_a_bad_row_is_recovered_from_the_other_directories(nodes):
         ([second], None),
         ([first], second),
     ]
-    assert "skipped damaged data" in run(None, "restore", report["file"], "--dry-run").stderr
+    assert "skipped damaged data" in run(None, "restore", report["file"], "--dry-run", code=3).stderr
 
 
 def test_the_intact_rows_of_directories_that_are_marked_as_damaged_are_used(nodes):
@@ -159,6 +164,38 @@ def test_a_raft_operation_is_not_replayed_into_a_value_without_its_record(tmp_pa
     nodes, key = Nodes(tmp_path, "raft"), b"journaled/counter"
     nodes.execute(1, "INSERT INTO records VALUES (?, ?, 1, x'', x'00')", key, checksum.of_key(key))
     assert nodes.salvage(1)[:2] == ({key: None}, {key: "lost"})
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_stale_row_is_noticed_in_a_large_database_and_beside_a_damaged_row(mode, tmp_path, monkeypatch):
+    def execute(node, sql, *parameters):
+        with contextlib.closing(sqlite3.connect(tmp_path / f"node-{node}" / datafile.FILE)) as database, database:
+            return database.execute(sql, parameters).fetchall()
+
+    def salvage(*nodes):
+        out, directories = tmp_path / f"{nodes}.backup", [tmp_path / f"node-{node}" for node in nodes]
+        report = json.loads(run(None, "salvage", *directories, "-o", out, "--skip-damaged", "--json").stdout)
+        return read_backup(out)[0][b"stale"][0], report["uncertain_slots"]
+
+    with running_cluster(tmp_path, 2, mode=mode) as cluster:
+        for words in ("put damaged value", "put stale 1", "compact"):
+            run(cluster, *words.split())
+        [old] = execute(1, "SELECT crc, record FROM records WHERE key = ?", b"stale")
+        for words in ("put stale 10", "put damaged again", "compact", "incr stale"):
+            run(cluster, *words.split())
+        assert [cluster.stop(node) for node in (1, 2)] == [0, 0]
+    execute(1, "UPDATE records SET crc = ?, record = ? WHERE key = ?", *old, b"stale")
+    monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", 0)
+    assert "do not add up" in run(None, "salvage", tmp_path / "node-1", "-o", tmp_path / "plain", code=3).stderr
+    execute(1, "UPDATE records SET record = x'00' WHERE key = ?", b"damaged")
+    assert salvage(1)[1] == ALL_SLOTS
+    assert salvage(1, 2) == (b"11", [])
+
+
+def test_of_two_records_with_one_rank_that_of_a_directory_with_stale_rows_loses():
+    doubtful, sound = mock.Mock(damage=Damage(has_unnamed_records=True)), mock.Mock(damage=Damage())
+    copies = {doubtful: Record(KEY, 5, b"2", 5, 0), sound: Record(KEY, 5, b"11", 5, 0)}
+    assert Merge._choose(mock.Mock(_is_raft=True), KEY, list(copies), copies) is sound
 
 
 def fail_reads(monkeypatch, offsets, readable_bytes=0):

@@ -1,20 +1,16 @@
 """Users in backups, salvages and restores. Logins need threads, so most of these tests use a real node."""
 
+import asyncio
 import contextlib
 import json
 import os
 import shlex
 import stat
-import tempfile
-from pathlib import Path
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 from compat.release import MODES, SECOND, unpack_data
-from harness.backups import ROOT, USERS, cheap_hash, login, read_users, run, write_backup
-from harness.manual import example
-from harness.native import node_in_thread
+from harness.backups import ENTRIES, ROOT, USERS, cheap_hash, login, node_and_backup, read_users, run, write_backup
 from harness.processes import running_cluster
 from harness.rules import Rules
 from msgspec.structs import replace
@@ -24,20 +20,13 @@ from paxoskv import BadRequest, OutcomeUnknown, PermissionDenied
 from paxoskv.backup import catch_up, file, loader, users
 from paxoskv.backup.abandon import abandon_restore
 from paxoskv.client.requests.rpc import call
-from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.server.auth import user_store
 from paxoskv.wire import backup as wire
 from paxoskv.wire.security.passwords import PasswordHash
 from paxoskv.wire.security.users import Rights, User, UserTable
 
-ENTRIES = [(key, b"v", 1, 0) for key in (b"a", b"b", b"shop/c")]
 rules = Rules()
-
-
-@contextlib.contextmanager
-def node_and_backup(table=USERS):
-    with tempfile.TemporaryDirectory() as folder, node_in_thread(Path(folder)) as (_, address):
-        cluster = SimpleNamespace(endpoints=[str(Address(*address))])
-        yield cluster, write_backup(Path(folder, "backup"), ENTRIES, users=file.Users.of(table))
 
 
 def assert_no_users(cluster):
@@ -47,10 +36,9 @@ def assert_no_users(cluster):
 @pytest.mark.parametrize(("mode", "replicas"), [("paxos", 1), ("raft", 0)])
 def test_users_survive_a_restore_a_backup_and_a_salvage(mode, replicas, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    command, *output = example("docs/guides/backup.md", "--with-users").splitlines()
     with running_cluster(tmp_path, 2, mode=mode, replicas=replicas) as cluster:
         write_backup(tmp_path / "monday.backup", ENTRIES, users=file.Users.of(USERS))
-        assert run(cluster, *shlex.split(command)[2:], **ROOT).stdout.splitlines() == output
+        assert run(cluster, "restore", "monday.backup", **ROOT).stdout == "restored 3 keys\nrestored 2 users\n"
         for endpoint in cluster.endpoints:
             assert "authentication" in run(cluster, "get", "a", code=3, PAXOSKV_ENDPOINTS=endpoint).stderr
         run(cluster, "put", "shop/c", "new", **login("shop"))
@@ -61,7 +49,7 @@ def test_users_survive_a_restore_a_backup_and_a_salvage(mode, replicas, tmp_path
     run(None, "salvage", "node-1", "node-2", "--out", "salvaged")
     for path in (tmp_path / "again", tmp_path / "salvaged"):
         assert (read_users(path).table, stat.S_IMODE(path.stat().st_mode)) == (USERS, 0o600)
-    assert "outdated passwords" in run(None, "restore", "salvaged", "--with-users", "--dry-run").stderr
+    assert "outdated passwords" in run(None, "restore", "salvaged", "--allow-non-atomic", "--dry-run").stderr
     if replicas:
         halves = [run(None, "salvage", f"node-{node}", "--out", node, "--json") for node in (1, 2)]
         found = {(json.loads(each.stdout)["users"], "lacks the cluster's users" in each.stderr) for each in halves}
@@ -82,7 +70,7 @@ def test_a_salvage_finds_out_whether_released_directories_have_users(scenario, h
 def test_users_that_would_lock_the_operator_out_are_refused():
     with node_and_backup() as (cluster, path):
         for credentials in ({}, login("shop"), ROOT | {"PAXOSKV_PASSWORD": "wrong"}):
-            assert "admins (root)" in run(cluster, "restore", path, "--with-users", code=3, **credentials).stderr
+            assert "admins (root)" in run(cluster, "restore", path, code=3, **credentials).stderr
         assert_no_users(cluster)
         run(cluster, "get", "a", code=1)
 
@@ -97,14 +85,79 @@ def test_a_cluster_that_refuses_the_keys_gets_no_users():
         assert_no_users(cluster)
 
 
-def test_an_interrupted_restore_exposes_no_key_and_the_same_command_resumes_it():
+@pytest.mark.parametrize(("options", "restored_users"), [([], 0), (["--with-users"], 2)])
+def test_an_interrupted_restore_exposes_no_key_and_the_same_command_resumes_it(options, restored_users):
     with node_and_backup() as (cluster, path):
         for step in ("send", "finish"):
             with mock.patch.object(loader.Loader, step, side_effect=OutcomeUnknown("interrupted")):
-                run(cluster, "restore", path, "--with-users", code=4, **ROOT)
+                run(cluster, "restore", path, *options, code=4, **ROOT)
             assert "authentication" in run(cluster, "get", "a", code=3).stderr
-        result = json.loads(run(cluster, "restore", path, "--with-users", "--json", **ROOT).stdout)
-        assert (result["keys"], result["restored_users"], result["kept_users"]) == (3, 2, [])
+        result = json.loads(run(cluster, "restore", path, *options, "--json", **ROOT).stdout)
+        assert (result["keys"], result["restored_users"], result["kept_users"]) == (3, restored_users, [])
+
+
+@rules.catches(
+    "users",
+    "unknown means none",
+    "backup.users:should_restore_users",
+    "saved.exist is False",
+    "not saved.exist",
+    None,
+    also=["cli.cluster.backup"],
+)
+@pytest.mark.parametrize("saved", [None, file.Users(True, omitted_reason="no admin"), file.Users(None, None, "lost")])
+def test_keys_that_may_have_needed_a_login_are_restored_only_behind_one(saved):
+    with node_and_backup() as (cluster, path):
+        write_backup(path, ENTRIES, users=saved)
+        assert "--without-users" in run(cluster, "restore", path, code=2).stderr
+        run(cluster, "user", "add", "root", "--admin", "--allow-anonymous", stdin=ROOT["PAXOSKV_PASSWORD"])
+        assert "require-login" in run(cluster, "restore", path, code=2, **ROOT).stderr
+        run(cluster, "get", "a", code=1)
+        run(cluster, "user", "require-login", **ROOT)
+        assert run(cluster, "restore", path, **ROOT).stdout == "restored 3 keys\n"
+
+
+def test_a_cluster_with_its_own_users_gets_the_files_or_goes_without_only_on_request():
+    with node_and_backup() as (cluster, path):
+        run(cluster, "user", "add", "root", "--admin", stdin=ROOT["PAXOSKV_PASSWORD"])
+        assert "from the backup: shop;" in run(cluster, "restore", path, code=2, **ROOT).stderr
+        run(cluster, "get", "a", code=1, **ROOT)
+        assert run(cluster, "restore", path, "--without-users", **ROOT).stdout == "restored 3 keys\n"
+        assert "shop" not in run(cluster, "user", "list", **ROOT).stdout
+
+
+def test_no_key_is_written_until_the_nodes_are_known_to_require_a_login():
+    with node_and_backup() as (cluster, path):
+        with mock.patch.object(users, "_refuses_anonymous", side_effect=OutcomeUnknown("interrupted")):
+            run(cluster, "restore", path, code=4, **ROOT)
+        run(cluster, "get", "a", code=1, **ROOT)
+
+
+@rules.catches("users", "one node", "backup.users:wait_until_protected", "in members", "in members[:1]", "paxos", 3)
+@pytest.mark.parametrize(("mode", "lag_s"), [("paxos", 3), ("raft", 3), ("paxos", 60)])
+def test_a_restore_waits_for_a_node_that_has_not_read_the_first_users(mode, lag_s):
+    found = []
+
+    async def script(stage, kv):
+        store, now = stage.server(2).node.users, asyncio.get_running_loop().time
+        read, lag_ends = store._read, now() + lag_s
+
+        async def read_late():
+            await asyncio.sleep(lag_ends - now())
+            return await read()
+
+        def is_open():
+            return not store._access.requires_login and store._access.has_current_users
+
+        cluster_map = await call(kv, "map", None, bytes)
+        store._read = read_late
+        await call(kv, wire.RESTORE_USERS, wire.RestoreUsers(bytes(32), 1, 1, USERS), wire.RestoredUsers, node=1)
+        began, was_open = now(), is_open()
+        await users.wait_until_protected(kv, ClusterMap.decode(cluster_map).ids)
+        found.append((was_open, is_open(), now() - began < min(lag_s, user_store.VALID_S) + 1))
+
+    scripted.run(script, mode)
+    assert found == [(True, False, True)]
 
 
 @rules.catches(
@@ -114,23 +167,16 @@ def test_an_interrupted_restore_exposes_no_key_and_the_same_command_resumes_it()
     "self._dispatcher.access.has_users",
     "False",
 )
-def test_a_plain_restore_warns_and_the_users_can_follow_once():
+def test_the_users_can_follow_a_restore_without_them_once():
     with node_and_backup() as (cluster, path):
-        plain = run(cluster, "restore", path)
-        assert (plain.stdout, "again with --with-users" in plain.stderr) == ("restored 3 keys\n", True)
+        assert run(cluster, "restore", path, "--without-users").stdout == "restored 3 keys\n"
         assert_no_users(cluster)
         run(cluster, "delete", "a")
-        assert "already restored\nrestored 2 users" in run(cluster, "restore", path, "--with-users", **ROOT).stdout
+        assert "already restored\nrestored 2 users" in run(cluster, "restore", path, **ROOT).stdout
         run(cluster, "get", "a", code=1, **ROOT)
         run(cluster, "user", "remove", "shop", **ROOT)
         assert "already been restored" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
         assert "shop" not in run(cluster, "user", "list", **ROOT).stdout
-
-
-def test_a_plain_restore_warns_if_the_clusters_users_keep_nobody_out():
-    with node_and_backup() as (cluster, path):
-        run(cluster, "user", "add", "root", "--admin", "--allow-anonymous", stdin=ROOT["PAXOSKV_PASSWORD"])
-        assert "require-login" in run(cluster, "restore", path, **ROOT).stderr
 
 
 def test_a_file_whose_versions_are_too_high_adds_no_users():
@@ -158,12 +204,10 @@ def test_only_the_backup_of_an_admin_has_password_hashes():
         assert read_users(path.with_name("open")) == file.Users(exist=False)
         assert "require-login" in run(cluster, "restore", path, "--with-users", **ROOT).stderr
         for credentials in ({}, login("shop")):
-            result = run(cluster, "backup", path, "--json", **credentials)
+            result = run(cluster, "backup", path, "--json", code=3, **credentials)
             assert "only an admin" in result.stderr
             assert json.loads(result.stdout).items() >= {"keys": 3, "had_users": True, "users": 0}.items()
-            assert USERS.users["root"].password.digest not in path.read_bytes()
-        with node_and_backup() as (other, _):
-            assert "paxoskv user add" in run(other, "restore", path).stderr
+            assert USERS.users["root"].password.digest not in path.with_name("backup.partial").read_bytes()
 
 
 def test_a_backup_that_is_written_twice_keeps_its_users_and_is_never_readable_by_others(monkeypatch):
@@ -182,7 +226,7 @@ def test_a_backup_that_is_written_twice_keeps_its_users_and_is_never_readable_by
         run(cluster, "restore", path, "--with-users", **ROOT)
         stack.callback(os.umask, os.umask(0))
         path.chmod(0o644)
-        run(cluster, "backup", path, **ROOT)
+        run(cluster, "backup", path, "--allow-non-atomic", **ROOT)
         assert [*modes, stat.S_IMODE(path.stat().st_mode)] == [0o600] * 4
         assert read_users(path).table == USERS
 

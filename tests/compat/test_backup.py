@@ -105,7 +105,8 @@ def test_a_release_ignores_the_users_of_a_file_and_its_backup_says_that_it_lacks
         assert "upgrade the cluster" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
         assert run_on_release(release, cluster, "restore", path).stdout == "restored 1 key\n"
         run(cluster, "user", "add", ROOT["PAXOSKV_USER"], "--admin", stdin=ROOT["PAXOSKV_PASSWORD"])
-        assert "lacks the cluster's users" in run(cluster, "backup", path, **ROOT).stderr
+        assert "lacks the cluster's users" in run(cluster, "backup", path, code=3, **ROOT).stderr
+    path = tmp_path / "backup.partial"
     assert (read_users(path).exist, list(read_backup(path)[0])) == (True, [b"key"])
 
 
@@ -120,7 +121,7 @@ def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_pat
         for name in ("backup", "restore"):
             assert "No such command" in run_on_release(release, cluster, name, path).stderr
         run(cluster, "put", "saved", "value")
-        run(cluster, "backup", path)
+        run(cluster, "backup", path, "--yes")
     assert list(read_backup(path)[0]) == [b"saved"]
     assert read_header(path).atomic
 
@@ -131,7 +132,7 @@ def test_the_second_release_refuses_only_a_backup_that_is_marked_as_consistent_p
     marked = write_backup(tmp_path / "marked", [(b"key", b"", 1, 0)], atomic=False)
     with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
         assert "format 2" in run_on_release(release, cluster, "restore", marked).stderr
-        assert "consistent per key only" in run(cluster, "restore", marked).stderr
+        assert "consistent per key only" in run(cluster, "restore", marked, "--allow-non-atomic").stderr
         assert list(contents(cluster)) == [b"key"]
         delete_all_keys(cluster)
         assert run_on_release(release, cluster, "restore", whole).stdout == "restored 1 key\n"

@@ -291,7 +291,9 @@ def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
     hosts.run("mkdir data; mv node-? data; cp -r data/node-3 data/node-4")
     for line in steps.salvage:
         hosts.run(line)
-        assert "has 3 keys" in hosts.run("paxoskv restore salvaged.backup --dry-run; rm salvaged.backup")
+        assert "has 3 keys" in hosts.run(
+            "paxoskv restore salvaged.backup --dry-run --allow-non-atomic --allow-incomplete; rm salvaged.backup"
+        )
     start_cluster()
     hosts.run(restore)
     assert read_keys(hosts) == expected

@@ -51,7 +51,7 @@ def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch):
         wait_until_shown(example(MONITOR, "node 3: down"), run)
         wait_until_shown(example(MONITOR, "--without"), run)
         [(command, shown)] = transcript(example("docs/guides/backup.md", "consistent per key only"))
-        without_progress = re.sub(r"saved \d+ keys \.\.\.\n", "", invoke(command, cluster=cluster))
+        without_progress = re.sub(r"saved \d+ keys \.\.\.\n", "", invoke(command, codes=[3], cluster=cluster))
         assert_shown(shown, without_progress)
     timestamp, event = example(MONITOR, "event=").split(" ", 1)
     assert re.search(re.sub(r"\d", r"\\d", timestamp) + " " + event, cluster.nodes[2].log_path.read_text())

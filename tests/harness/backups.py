@@ -1,11 +1,17 @@
 """Runs the backup commands in this process, and reads and writes their files."""
 
+import contextlib
+import tempfile
 import time
+from pathlib import Path
+from types import SimpleNamespace
 
 from click.testing import CliRunner
 
+from harness.native import node_in_thread
 from paxoskv.backup import file
 from paxoskv.cli import main
+from paxoskv.core.address import Address
 from paxoskv.wire.security import passwords
 from paxoskv.wire.security.users import Rights, User, UserTable
 
@@ -20,6 +26,8 @@ def login(name):
 
 
 ROOT = login("root")
+ENTRIES = [(key, b"v", 1, 0) for key in (b"a", b"b", b"shop/c")]
+NO_USERS = file.Users(exist=False)
 USERS = UserTable(
     {
         "root": User(cheap_hash("root's password"), Rights(admin=True)),
@@ -53,12 +61,21 @@ def read_users(path):
         return reader.trailer.users
 
 
-def write_backup(path, entries, atomic=True, users=None):
+def write_backup(path, entries, atomic=True, users=NO_USERS):
+    """With `users=None`, write a file like those of release 0.3.0 or earlier."""
     with path.open("wb") as stream:
         writer = file.Writer(stream, file.Header("source", "paxos", time.time_ns() // 1_000_000, atomic=atomic))
         writer.add(entries)
         writer.finish(0, users or file._UNRECORDED_USERS)
     return path
+
+
+@contextlib.contextmanager
+def node_and_backup(table=USERS):
+    """Yield a new cluster of one node in this process, and a file with ENTRIES and these users."""
+    with tempfile.TemporaryDirectory() as folder, node_in_thread(Path(folder)) as (_, address):
+        cluster = SimpleNamespace(endpoints=[str(Address(*address))])
+        yield cluster, write_backup(Path(folder, "backup"), ENTRIES, users=file.Users.of(table))
 
 
 def read_header(path):

@@ -23,6 +23,6 @@ def test_health_claims_no_lost_quorum(cluster):
 def test_restore_and_backup_work(cluster):
     keys = [b"key%d" % number for number in range(10)]
     cluster.check("restore", write_backup(cluster.app.directory / "old", [(key, b"v", 1, 0) for key in keys]))
-    assert "consistent per key only" in cluster.check("backup", "new")
+    assert "consistent per key only" in cluster.check("backup", "new", "--allow-non-atomic")
     assert list(read_backup(cluster.app.directory / "new")[0]) == keys
     assert read_header(cluster.app.directory / "new").atomic is False

@@ -1,7 +1,6 @@
 """Follows docs/guides/compose.md with the real image, under a load that checks every acknowledged write."""
 
 import json
-import re
 import signal
 import subprocess
 import sys
@@ -98,8 +97,7 @@ def test_a_backup_is_restored(compose, shell, load, is_secure):
         shell.variables |= login
         load.variables |= login | {"PAXOSKV_TLS_CA": shell.directory / "deploy/certs/ca.crt"}
         back_up, restore = [
-            block.replace(" exec ", " exec -e PAXOSKV_USER -e PAXOSKV_PASSWORD ")
-            for block in (BACK_UP, re.sub("(paxoskv restore .*)", r"\1 --with-users", RESTORE))
+            block.replace(" exec ", " exec -e PAXOSKV_USER -e PAXOSKV_PASSWORD ") for block in (BACK_UP, RESTORE)
         ]
     load.start()
     saved = load.count()

@@ -254,7 +254,14 @@ def test_deleting_the_namespace_of_a_healthy_cluster_ends(cluster):
 
 def test_a_client_in_another_namespace_reaches_every_node_once_they_advertise_qualified_names(cluster, network):
     def back_up():
-        command = ["backup", "--json", "--timeout=2", f"--endpoints=paxoskv.{NAMESPACE}.svc:7401", "new.backup"]
+        command = [
+            "backup",
+            "--json",
+            "--allow-non-atomic",
+            "--timeout=2",
+            f"--endpoints=paxoskv.{NAMESPACE}.svc:7401",
+            "new.backup",
+        ]
         return json.loads(host.check(BIN / "paxoskv", *command).splitlines()[-1])["atomic"]
 
     cluster.kubelet.other_namespace.append(host := network.add_host("elsewhere"))
@@ -343,7 +350,7 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
 
     cluster.run(BACK_UP)
     cluster.run(START_EMPTY)
-    assert "restored 1 user" in cluster.run(re.sub("(paxoskv restore .*)", r"\1 --with-users", RESTORE))
+    assert "restored 1 user" in cluster.run(RESTORE)
     load.check()
     assert (cluster.shell.directory / "monday.backup").stat().st_mode & 0o077 == 0
 

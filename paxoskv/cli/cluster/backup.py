@@ -13,9 +13,10 @@ import msgspec
 from paxoskv import Client, connect
 from paxoskv.backup.abandon import abandon_restore
 from paxoskv.backup.export import export
-from paxoskv.backup.file import Header, Users, keep_previous, may_have_keys
+from paxoskv.backup.file import Header, Users
+from paxoskv.backup.replacement import Finished, choose_partial, describe_loss, remove_partials
 from paxoskv.backup.restore import Restore, Restored
-from paxoskv.backup.users import is_open, require_users, restore_users
+from paxoskv.backup.users import require_users, restore_users, should_restore_users, wait_until_protected
 from paxoskv.backup.versions import EXACT_DOUBLE_MAX, choose_version_floor
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
 from paxoskv.cli.cluster import backup_users
@@ -34,6 +35,7 @@ from paxoskv.wire import backup as wire
 _PROGRESS_INTERVAL_S: Final = 2.0
 _COMPACT_TIMEOUT_S: Final = 3600.0
 _NOT_ATOMIC: Final = "the backup is consistent per key only, and may hold part of a transaction"
+_PARTIAL: Final = "partial-backup"
 _FILE: Final = FilePath(dir_okay=False)
 _json_option: Final = json_option("Print the result or error as JSON.")
 
@@ -62,6 +64,11 @@ def _output_file(context: click.Context, parameter: click.Parameter, path: Path)
     return _regular_file(context, parameter, path)
 
 
+def _refuse_together(first: str, second: str) -> None:
+    if is_given(first) and is_given(second):
+        raise click.UsageError(f"give either --{first} or --{second}".replace("_", "-"))
+
+
 def _print_saved(
     path: Path, keys: int, users: Users, doubt: str, as_json: bool, remark: str = "", **details: object
 ) -> None:
@@ -86,69 +93,109 @@ def _warn_if_salvaged(header: Header) -> None:
         warn(f"keys are missing: no complete replica survives for {describe_slots(header.missing_slots)}")
 
 
+def _check_acceptable(header: Header, name: str, allows_non_atomic: bool, allows_incomplete: bool) -> None:
+    """Raise unless the operator has accepted each weakness that the file is marked with."""
+    needed = {}
+    if (header.atomic is False or header.salvaged) and not allows_non_atomic:
+        needed["--allow-non-atomic"] = "may hold part of a transaction"
+    if (header.missing_slots or header.damaged) and not allows_incomplete:
+        needed["--allow-incomplete"] = "may lack keys or have stale values"
+    if needed:
+        raise StorageError(
+            f"{name} is intact, but {' and '.join(needed.values())}; add {' '.join(needed)} to accept it"
+        )
+
+
 @click.command(short_help="Save every key to a file.")
 @click.argument("file", type=_FILE, callback=_output_file)
-@click.option("-y", "--yes", is_flag=True, help="Replace a FILE that has keys even if the cluster has none.")
-@click.option(
-    "--require-atomic", is_flag=True, help="Fail rather than save a file that may hold part of a transaction."
-)
+@click.option("--allow-non-atomic", is_flag=True, help="Accept a backup that may hold part of a transaction.")
+@click.option("--require-atomic", is_flag=True, help="Do not save such a backup even as FILE.partial.")
+@click.option("--without-users", is_flag=True, help="Leave out the cluster's users. This needs no admin right.")
+@click.option("-y", "--yes", is_flag=True, help="Replace a FILE that has data which the cluster lacks.")
 @endpoints_option
 @timeout_option
 @_json_option
-def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout: float, as_json: bool) -> None:
-    """Save every key, with its value, expiry and version, to FILE. The cluster keeps serving.
+def backup(
+    file: Path,
+    allow_non_atomic: bool,
+    require_atomic: bool,
+    without_users: bool,
+    yes: bool,
+    endpoints: str,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Save every key, with its value, expiry and version, and the users to FILE. The cluster keeps serving.
 
-    The backup holds each transaction wholly or not at all, but is not a snapshot of one moment. If that cannot be
-    ensured, for example because a node is down, the command warns and marks FILE as consistent per key only.
+    The backup holds each transaction wholly or not at all, but is not a snapshot of one moment. You need the read
+    right for all keys, and the admin right to save the users with their rights and password hashes. Only its owner can
+    read FILE. An existing FILE is replaced only once the new backup is complete.
 
-    You need the read right for all keys. An admin's backup also has the users, with their rights and password hashes.
-    Only its owner can read FILE. An existing FILE is replaced only once the new backup is complete.
-
-    If the cluster is empty and FILE has keys, the command asks first on a terminal. Otherwise, and with --json, it
-    warns and keeps the old file as FILE.previous.
+    A weaker backup is saved as FILE.partial, FILE is left as it is, and the command exits with 3. That happens if the
+    backup may hold part of a transaction, for example because a node is down, or if it lacks the cluster's users. It
+    also happens if FILE has keys or users and the cluster has none, or if FILE is of another cluster and has not been
+    restored into this one; on a terminal, the command asks in those cases.
 
     \b
     Examples:
         paxoskv backup monday.backup
-        paxoskv backup monday.backup --require-atomic
+        paxoskv backup monday.backup --allow-non-atomic
     """
-    doubt, users = "", Users(exist=None)
-
-    def record_users(found: Users) -> None:
-        nonlocal users
-        users = found
+    _refuse_together("allow_non_atomic", "require_atomic")
+    name = click.format_filename(file)
+    saved: Finished | None = None
+    target, objection = file, ""
 
     def record_doubt(reason: str) -> None:
-        nonlocal doubt
         if require_atomic:
             raise Unavailable(f"the backup could hold part of a transaction, because {reason}; nothing was saved")
-        doubt = reason
         warn(f"{_NOT_ATOMIC}: {reason}")
 
-    def protect_previous() -> None:
-        if yes or not may_have_keys(file):
-            return
-        name = click.format_filename(file)
-        problem = f"the cluster is empty, but the backup in {name} is not"
-        if can_ask() and not as_json:
-            require_consent(f"{problem}. Replace it?", f"{name} is unchanged")
-        else:
-            warn(f"{problem}; it is kept as {click.format_filename(keep_previous(file))}")
+    def choose_target(new: Finished) -> Path:
+        nonlocal saved, target, objection
+        needed = {}
+        if not new.header.atomic and not allow_non_atomic:
+            needed["--allow-non-atomic"] = "the new backup may hold part of a transaction"
+        if new.trailer.users.omitted_reason and not without_users:
+            needed["--without-users"] = "the new backup lacks the cluster's users"
+        if not yes and (loss := describe_loss(file, new)):
+            if needed or as_json or not can_ask():
+                needed["--yes"] = loss
+            else:
+                require_consent(f"{name}: {loss}. Replace it?", f"{name} is unchanged")
+        saved = new
+        if needed:
+            target = choose_partial(file, new)
+            reasons = ", and ".join(needed.values())
+            objection = f"{name} was not written, because {reasons}; remove the cause, or add {' '.join(needed)}"
+        return target
 
-    async def run() -> int:
+    async def run() -> None:
         async with connect(endpoints, timeout=timeout) as kv:
-            return await export(kv, file, _Progress(), protect_previous, record_doubt, record_users)
+            await export(kv, file, _Progress(), record_doubt, choose_target, without_users)
 
-    keys = run_until_sigterm(run())
-    _print_saved(file, keys, users, doubt, as_json, " (consistent per key only)" if doubt else "")
+    run_until_sigterm(run())
+    assert saved is not None
+    doubt = saved.header.not_atomic_reason
+    remark = " (consistent per key only)" if doubt else ""
+    # With --json, the one object describes both the error and the partial file.
+    error = {"error": _PARTIAL, "definite": True, "message": objection} if objection else {}
+    _print_saved(target, saved.trailer.keys, saved.trailer.users, doubt, as_json, remark, **error)
+    if objection:
+        say(f"{_PARTIAL}: {objection}", err=True)
+        raise SystemExit(DEFINITE_ERROR)
+    remove_partials(file, saved)
 
 
 @click.command(short_help="Load a backup into an empty cluster.")
 @click.argument("file", required=False, type=FilePath(exists=True, dir_okay=False), callback=_regular_file)
-@click.option("--with-users", is_flag=True, help="Also restore the users and their rights, before any key.")
+@click.option("--with-users", is_flag=True, help="Restore the users even if the cluster has its own.")
+@click.option("--without-users", is_flag=True, help="Restore only the keys, even if anyone can then use them.")
 @click.option("--abandon", is_flag=True, help="End an unfinished restore, and keep its keys. Takes no FILE.")
 @click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
-@click.option("--require-atomic", is_flag=True, help="Refuse a FILE that may hold part of a transaction.")
+@click.option("--allow-non-atomic", is_flag=True, help="Accept a FILE that may hold part of a transaction.")
+@click.option("--require-atomic", is_flag=True, help="Also refuse a FILE that is too old to say whether it does.")
+@click.option("--allow-incomplete", is_flag=True, help="Accept a salvaged FILE that lacks slots or skipped damage.")
 @click.option(
     "--version-floor",
     type=click.IntRange(0, wire.VERSION_FLOOR_MAX),
@@ -162,9 +209,12 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
 def restore(
     file: Path | None,
     with_users: bool,
+    without_users: bool,
     abandon: bool,
     dry_run: bool,
+    allow_non_atomic: bool,
     require_atomic: bool,
+    allow_incomplete: bool,
     version_floor: int,
     endpoints: str,
     timeout: float,
@@ -174,23 +224,25 @@ def restore(
 
     The whole file is verified before anything is written. After an interruption, run the command again to continue,
     or give up with --abandon. New versions are above those of the old cluster, so fencing tokens stay valid. Exits
-    with 3 if FILE is damaged, and with 4 if the restore is incomplete.
+    with 3 if FILE is damaged or needs an --allow option, and with 4 if the restore is incomplete.
 
-    The cluster keeps its own users, and --with-users adds the others from FILE. If it has none yet, that option needs
-    the login of one of FILE's admins in PAXOSKV_USER and PAXOSKV_PASSWORD.
+    A cluster without users gets those of FILE before any key. That needs the login of one of FILE's admins in
+    PAXOSKV_USER and PAXOSKV_PASSWORD. The command writes nothing if it would leave out one of FILE's users, or open
+    keys that may have needed a login.
 
     \b
     Examples:
         paxoskv restore monday.backup
-        paxoskv restore monday.backup --with-users
         paxoskv restore monday.backup --dry-run
+        paxoskv restore salvaged.backup --allow-non-atomic
         paxoskv restore --abandon
     """
+    _refuse_together("with_users", "without_users")
+    _refuse_together("allow_non_atomic", "require_atomic")
     if abandon:
-        if file is not None or with_users or dry_run or require_atomic or is_given("version_floor"):
-            raise click.UsageError(
-                "--abandon takes no FILE, --with-users, --dry-run, --require-atomic or --version-floor"
-            )
+        has_options = with_users or without_users or dry_run or allow_non_atomic or require_atomic or allow_incomplete
+        if file is not None or has_options or is_given("version_floor"):
+            raise click.UsageError("--abandon takes no FILE, and no option that concerns one")
         _abandon_restore(endpoints, timeout, as_json)
         return
     if file is None:
@@ -202,24 +254,25 @@ def restore(
         header, trailer = verified.contents.header, verified.contents.trailer
         if doubt := _describe_doubt(header):
             if require_atomic:
-                raise StorageError(f"{doubt}; omit --require-atomic to accept {name}")
+                raise StorageError(f"{doubt}; --require-atomic therefore refuses {name}")
             warn(doubt)
         _warn_if_salvaged(header)
         if header.damaged:
             warn("the salvage skipped damaged data; its report says whether keys are stale or lost")
+        _check_acceptable(header, name, allow_non_atomic, allow_incomplete)
         if with_users:
             require_users(trailer.users)
-            if header.salvaged:
-                warn(backup_users.SALVAGED)
+        if header.salvaged and trailer.users.count and not without_users:
+            warn(backup_users.SALVAGED)
         if dry_run:
             fields = msgspec.to_builtins(header) | {"keys": trailer.keys, "highest_version": trailer.highest_version}
             fields |= backup_users.json_fields(trailer.users)
             click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {count_keys(trailer.keys)}")
-            if backup_users.may_have_existed(verified.contents):
-                backup_users.print_contents(trailer.users, as_json)
+            backup_users.print_contents(trailer.users, as_json)
             return
         try:
-            result, users = run_until_sigterm(_load(verified, with_users, version_floor, endpoints, timeout))
+            loading = _load(verified, with_users, without_users, version_floor, endpoints, timeout)
+            result, users = run_until_sigterm(loading)
         except KeyboardInterrupt:
             warn("the restore is incomplete; run it again to continue, or run `paxoskv restore --abandon`")
             raise
@@ -238,17 +291,20 @@ def restore(
 
 
 async def _load(
-    verified: Restore, with_users: bool, version_floor: int, endpoints: str, timeout: float
+    verified: Restore, with_users: bool, without_users: bool, version_floor: int, endpoints: str, timeout: float
 ) -> tuple[Restored, wire.RestoredUsers | None]:
-    """Restore the users, if they are wanted, and then the keys. Warnings come first, in case of an interruption."""
+    """Restore the users, if they are needed, and then the keys. Warnings come first, in case of an interruption."""
     trailer, users = verified.contents.trailer, None
-    if with_users:
+    connect_as = partial(connect, endpoints, timeout=timeout)
+    if with_users or (not without_users and await should_restore_users(connect_as, trailer.users)):
         choose_version_floor(trailer.highest_version, 0, version_floor)  # Refuse before any user is added.
-        users = await restore_users(partial(connect, endpoints, timeout=timeout), verified.contents)
+        users = await restore_users(connect_as, verified.contents)
         backup_users.warn_after_merge(users)
-    async with connect(endpoints, timeout=timeout) as kv:
-        if users is None and backup_users.may_have_existed(verified.contents) and await is_open(kv):
-            backup_users.warn_of_open_cluster(trailer.users)
+    async with connect_as() as kv:
+        if not without_users and trailer.users.needed_login:
+            members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
+            async with connect_as(user="") as anonymous:
+                await wait_until_protected(anonymous, members)
         if users is not None and users.keys_already_restored:
             floor = ClusterMap.decode(await call(kv, "map", None, bytes)).version_floor
             if floor < version_floor:
@@ -299,9 +355,9 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
     """Make a backup from the data directories of stopped nodes, when the quorum is lost for good.
 
     Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes,
-    and so may hold part of a transaction. Load it into a new cluster with `paxoskv restore`. Exits with 3 if a
-    directory is damaged, unless you add --skip-damaged, and always if a later release wrote it. A directory that has
-    lost votes is used only for keys that no other one covers.
+    and so may hold part of a transaction. Load it into a new cluster with `paxoskv restore --allow-non-atomic`. Exits
+    with 3 if a directory is damaged, unless you add --skip-damaged, and always if a later release wrote it. A directory
+    that has lost votes is used only for keys that no other one covers.
 
     \b
     Examples:
@@ -311,8 +367,6 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
     from paxoskv.backup.salvage import SKIP_DAMAGED
     from paxoskv.backup.salvage import salvage as salvage_directories
 
-    if out.exists():
-        raise click.UsageError(f"{out} exists and may be the better backup; give another --out")
     try:
         result = run_until_sigterm(salvage_directories(directories, out, _Progress(), skip_damaged))
     except OSError as error:

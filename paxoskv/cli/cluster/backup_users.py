@@ -4,7 +4,7 @@ from typing import Final
 
 import click
 
-from paxoskv.backup.file import Reader, Users
+from paxoskv.backup.file import Users
 from paxoskv.cli.data.keys import escaped
 from paxoskv.cli.streams import warn
 from paxoskv.wire.backup import RestoredUsers
@@ -15,12 +15,6 @@ SALVAGED: Final = "salvaged users may have outdated passwords and rights; check 
 def count_users(count: int) -> str:
     """Return "1 user" or "2 users"."""
     return f"{count:,} user{'' if count == 1 else 's'}"
-
-
-def may_have_existed(contents: Reader) -> bool:
-    """Whether the file's cluster had users, or a salvage has not recorded whether it had any."""
-    exist = contents.trailer.users.exist
-    return contents.header.salvaged if exist is None else exist
 
 
 def json_fields(users: Users) -> dict[str, object]:
@@ -37,17 +31,8 @@ def print_contents(users: Users, as_json: bool) -> None:
         click.echo(f"the file includes {count_users(users.count)}, with password hashes")
 
 
-def warn_of_open_cluster(users: Users) -> None:
-    """Warn that the keys of a cluster with users are going into one that needs no login."""
-    remedy = "run the command again with --with-users" if users.count else "add users with `paxoskv user add`"
-    warn(
-        f"the backup's cluster {'had' if users.exist else 'may have had'} users, but anyone can read and change this "
-        f"one's keys; {remedy} or, if it has users, run `paxoskv user require-login`"
-    )
-
-
 def warn_after_merge(restored: RestoredUsers) -> None:
-    """Warn of access that the operator may not expect after --with-users."""
+    """Warn of access that the operator may not expect after the users were restored."""
     if restored.kept:
         warn(f"these users already exist, and keep their current passwords and rights: {', '.join(restored.kept)}")
     if restored.allows_anonymous:

@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from paxoskv.backup.file import draft_of
+from paxoskv.backup.file import draft_of, is_backup
 from paxoskv.backup.pages import read_page
 from paxoskv.cli import ABSENT_OR_CONFLICT, check_writable
 from paxoskv.cli.data.keys import connection_options, describe_no_keys
@@ -46,7 +46,7 @@ def _output_file(context: click.Context, parameter: click.Parameter, path: Path 
     callback=_output_file,
     help="File to create. It appears only once it is complete.  [default: standard output]",
 )
-@click.option("--overwrite", is_flag=True, help="Replace the file if it exists.")
+@click.option("--overwrite", is_flag=True, help="Replace the file if it exists, unless it is a backup.")
 @click.option("--strip-prefix", is_flag=True, help="Write the keys without PREFIX.")
 @connection_options
 def export(prefix: str, out: Path | None, overwrite: bool, strip_prefix: bool, **options: Any) -> None:
@@ -70,6 +70,10 @@ def export(prefix: str, out: Path | None, overwrite: bool, strip_prefix: bool, *
         return run_until_sigterm(_export(os.fsencode(prefix), strip_prefix, stream, shows_progress, options))
 
     def check_unused(path: Path) -> None:
+        if is_backup(path):
+            raise click.UsageError(
+                f"{click.format_filename(path)} is a backup, which has more than an export; give another --out"
+            )
         if not overwrite and path.exists():
             raise click.UsageError(f"{click.format_filename(path)} exists; add --overwrite to replace it")
 

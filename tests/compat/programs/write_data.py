@@ -39,6 +39,7 @@ except ImportError:
 
 IS_FIRST_RELEASE = launcher.__name__ == "paxoskv.server.launcher"
 HAS_GROUPS = Path(paxoskv.__file__).with_name("transactions").joinpath("group.py").exists()
+HAS_PARTIAL_BACKUPS = Path(paxoskv.__file__).with_name("backup").joinpath("replacement.py").exists()
 LONG_TTL_S = 50 * 365 * 86400
 PLACES = ("checkpointed", "journaled")
 OPTIONS = ["--journal-bytes", "1m"]
@@ -143,7 +144,7 @@ def write_with_stale_node(directory, mode, scenario, expected):
     if is_secure:
         run(survivors, "user", "add", "reader", "--read", "journaled/", stdin="reader-password")
     elif not IS_FIRST_RELEASE:
-        run(survivors, "backup", directory / "backup")
+        run(survivors, "backup", directory / "backup", *["--allow-non-atomic"] * HAS_PARTIAL_BACKUPS)
     if scenario == "locked":
         leave_locks(cluster, expected)
     end(1)
