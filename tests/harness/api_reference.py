@@ -137,6 +137,15 @@ def positional(function):
     return names + ["..."] * (len(names) < len(parameters(function)))
 
 
+def as_async(item):
+    """Show a method that is marked with `returns_coroutine` as the `async def` that it is to its callers."""
+    decorators = [str(each.value) for each in item.decorators] if item.is_function else []
+    if "returns_coroutine" in decorators and "async" not in item.labels:
+        item.labels.add("async")
+        item.returns = item.returns.slice.elements[-1]
+    return item
+
+
 def format_signature(prefix, function, known, *, returns=True):
     kinds = griffe.ParameterKind
     parts, starred = [], False
@@ -201,7 +210,7 @@ class Reference:
     def find(self, name):
         owner, _, member = name.partition(".")
         item = resolve(self.module[owner])
-        return public_members(item)[member] if member else item
+        return as_async(public_members(item)[member]) if member else item
 
     def methods(self, name):
         item = self.find(name)

@@ -1,7 +1,7 @@
 """Locks, semaphores and elections of the blocking client. Its background thread renews them."""
 
 import contextlib
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Coroutine, Generator
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -9,6 +9,7 @@ from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.fence import Fence
+from paxoskv.client.locks.callers import Attempt, current_caller
 from paxoskv.client.locks.election import Election, Terms, published
 from paxoskv.client.locks.lock import Lock, Semaphore
 from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
@@ -17,17 +18,33 @@ T = TypeVar("T")
 
 
 def _run_or_abandon(
-    thread: LoopThread, call: Coroutine[Any, Any, T], abandon: Callable[[], object], is_open_ended: bool = False
+    thread: LoopThread,
+    call: Coroutine[Any, Any, T],
+    target: Lock | Election,
+    attempt: Attempt | None,
+    is_open_ended: bool = False,
 ) -> T:
-    """Run a call. An interrupt may come before it has begun or after it has ended, when cancelling it does nothing."""
+    """Run a call, and end the attempt if it is interrupted.
+
+    An interrupt may come before the call has begun or after it has ended, when cancelling it does nothing.
+    """
     try:
         return thread.run(call, is_open_ended)
     except PaxosKVError:
         raise
     except BaseException:
-        thread.post(abandon)
+        thread.post(target._abandon, attempt)
         with contextlib.suppress(PaxosKVError):
             thread.run(thread.client._background.wait_for_cleanups())  # The process may be about to exit.
+        raise
+
+
+def _run_attempt(thread: LoopThread, call: Coroutine[Any, Any, T], target: Lock | Election, attempt: Attempt) -> T:
+    """Run an `acquire` or a `campaign`. If it raises, it has failed, even if it had succeeded on the loop."""
+    try:
+        return _run_or_abandon(thread, call, target, attempt, is_open_ended=True)
+    except BaseException:
+        target._callers.record_failure(attempt)
         raise
 
 
@@ -35,7 +52,8 @@ class BlockingLock:
     """A lock, from `BlockingClient.lock()`. See `Lock`. Each thread needs its own object.
 
     A `with` block cannot be interrupted when the lock is lost, so check `held` during long work. The block raises
-    `LockLost` at its end, unless it is already raising another exception.
+    `LockLost` at its end, unless it is already raising another exception. A release by another thread counts as a
+    loss.
     """
 
     def __init__(self, thread: LoopThread, lock: Lock, client: object = None) -> None:
@@ -45,7 +63,6 @@ class BlockingLock:
         """The blocking client, which would close if it were collected."""
         self._thread = thread
         self._lock = lock
-        self._is_released = False
 
     @property
     def token(self) -> int:
@@ -69,8 +86,10 @@ class BlockingLock:
 
     def acquire(self) -> int:
         """See `Lock.acquire`."""
-        self._is_released = False
-        return _run_or_abandon(self._thread, self._lock.acquire(), self._lock._abandon, is_open_ended=True)
+        return self._acquire(self._lock._callers.begin_attempt())
+
+    def _acquire(self, attempt: Attempt) -> int:
+        return _run_attempt(self._thread, self._lock._acquire(attempt), self._lock, attempt)
 
     def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """See `Lock.wait_lost`."""
@@ -78,23 +97,29 @@ class BlockingLock:
 
     def release(self) -> bool:
         """See `Lock.release`."""
-        self._is_released = True
+        attempt = self._lock._choose_release(current_caller())
+        return attempt is not None and self._release(attempt)
+
+    def _release(self, attempt: Attempt) -> bool:
         with contextlib.suppress(ClientClosed):
-            return _run_or_abandon(self._thread, self._lock.release(), self._lock._abandon)
+            return _run_or_abandon(self._thread, self._lock._release(attempt), self._lock, attempt)
         return self.held
 
     def _fence(self) -> Fence:
         return self._lock._fence()
 
     def __enter__(self) -> Self:
-        self.acquire()
+        self._acquire(attempt := self._lock._callers.begin_attempt())
+        self._lock._callers.enter_block(attempt)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if not self._is_released and not self.release() and kind is None:
-            raise self._lock.lost_error()
+        attempt = self._lock._callers.exit_block().attempt
+        is_lost = not self._release(attempt) if attempt.mark_released() else attempt.is_released_by_other
+        if is_lost and kind is None:
+            raise self._lock.lost_error(attempt)
 
 
 class BlockingSemaphore(BlockingLock):
@@ -123,16 +148,14 @@ class BlockingElection:
 
     def campaign(self, value: Data = b"", *, timeout: Seconds | None = None) -> BlockingLock:
         """See `Election.campaign`."""
-        campaign = self._election.campaign(value, timeout=timeout)
-        return BlockingLock(
-            self._thread,
-            _run_or_abandon(self._thread, campaign, self._election._abandon, is_open_ended=True),
-            self._client,
-        )
+        attempt = self._election._callers.begin_attempt()
+        campaign = self._election._campaign(attempt, value, timeout)
+        return BlockingLock(self._thread, _run_attempt(self._thread, campaign, self._election, attempt), self._client)
 
     def resign(self) -> None:
         """See `Election.resign`."""
-        _run_or_abandon(self._thread, self._election.resign(), self._election._abandon)
+        attempt = self._election._choose_release(current_caller())
+        _run_or_abandon(self._thread, self._election._resign(attempt), self._election, attempt)
 
     def _fence(self) -> Fence:
         return self._election._fence()

@@ -1,12 +1,13 @@
 """Leader election: a lock whose holder publishes a value."""
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Coroutine
 from typing import Any
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.acquisition import LockStore, label_of
+from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller, returns_coroutine
 from paxoskv.client.locks.lock import Lock
 from paxoskv.client.store import Event, EventStream
 from paxoskv.core.errors import BadRequest, LockTimeout
@@ -29,13 +30,15 @@ class Election:
         self._store = store
         self._ttl = as_seconds(ttl)
         self._term: Lock | None = None
+        self._callers = Callers()
 
     @property
     def is_leader(self) -> bool:
         """Whether this candidate leads, by this process's clock."""
         return self._term is not None and self._term.held
 
-    async def campaign(self, value: Data = b"", *, timeout: Seconds | None = None) -> Lock:
+    @returns_coroutine
+    def campaign(self, value: Data = b"", *, timeout: Seconds | None = None) -> Coroutine[Any, Any, Lock]:
         """Wait until this candidate is elected, and publish a value. Cancelling the call withdraws the candidate.
 
         Args:
@@ -50,31 +53,56 @@ class Election:
             LockTimeout: The timeout ended, or another task called `resign()` or `campaign` on this object meanwhile.
             BadRequest: This candidate is already the leader, or the election's `ttl` is out of range.
         """
+        return self._campaign(self._callers.begin_attempt(), value, timeout)
+
+    async def _campaign(self, attempt: Attempt, value: Data, timeout: Seconds | None) -> Lock:
         if self.is_leader:
             raise BadRequest("this candidate is already the leader; resign first")
         term = _Term(self._store, self.name, self._ttl, timeout, bytes_of(value, "value"))
         previous, self._term = self._term, term
+        self._callers.latest = attempt
         if previous is not None:
-            await previous.release()
+            await previous._release(previous._callers.latest)
         if self._term is not term:
             raise LockTimeout("the candidate resigned before it was elected")
-        await term.acquire()
+        await term._acquire(attempt)
+        self._callers.record_success(attempt)
         return term
 
-    async def resign(self) -> None:
-        """End this candidate's term or campaign, if any. Like `Lock.release()`, this raises nothing in an outage."""
-        if (removal := self._abandon()) is not None:
+    @returns_coroutine
+    def resign(self) -> Coroutine[Any, Any, None]:
+        """End this candidate's term or campaign, if any. Like `Lock.release()`, this raises nothing in an outage.
+
+        After a caller's `campaign()` has raised, its next `resign()` leaves another caller's term or campaign alone.
+        """
+        return self._resign_as(current_caller())
+
+    async def _resign_as(self, caller: Caller) -> None:
+        await self._resign(self._choose_release(caller))
+
+    def _choose_release(self, caller: Caller) -> Attempt | None:
+        term = self._term
+        return self._callers.choose_release(caller, self._shown, term is not None and term._is_in_use)
+
+    async def _resign(self, attempt: Attempt | None) -> None:
+        if (removal := self._abandon(attempt)) is not None:
             await asyncio.wait([removal])
 
-    def _abandon(self) -> asyncio.Task[None] | None:
-        """Start to resign without suspending. Returns the clean-up task, or None without a term or campaign."""
+    def _abandon(self, attempt: Attempt | None) -> asyncio.Task[None] | None:
+        """Start to end an attempt's term or campaign, without suspending. Returns the clean-up task, if any."""
+        if attempt is not self._callers.latest:
+            return None
         term, self._term = self._term, None
-        return None if term is None else term._abandon()
+        return None if term is None else term._abandon(term._callers.latest)
+
+    @property
+    def _shown(self) -> str:
+        return f"election {key_text(self.name)}"
 
     def _fence(self) -> Fence:
         term = self._term
         if term is None:
-            return Fence(self._store, f"election {key_text(self.name)}", None, self._ttl)
+            return Fence(self._store, self._shown, None, self._ttl)
         return term._fence()
 
     async def leader(self) -> bytes | None:

@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import math
+from collections.abc import Coroutine
 from types import TracebackType
 from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.acquisition import Acquisition, AcquisitionPhase, LockStore, is_foreign
+from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller, returns_coroutine
 from paxoskv.client.mistakes import AsyncOnly, log_mistake
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, PaxosKVError, Unavailable
@@ -43,8 +45,8 @@ class Lock(AsyncOnly):
     """A self-renewing lock, from `Client.lock()`. It is not reentrant, and each task needs its own object.
 
     `async with` acquires the lock, gives the lock itself to `as`, and releases it at the end. If the lock is lost
-    inside the block, the block is cancelled and raises `LockLost`. To handle a loss yourself, use `acquire()`,
-    `wait_lost()` and `release()` instead.
+    inside the block, or another task releases it, the block is cancelled and raises `LockLost`. To handle a loss
+    yourself, use `acquire()`, `wait_lost()` and `release()` instead.
 
     The client renews a held lock every third of its TTL. The lock is lost if its key is deleted or overwritten, or if
     no renewal succeeds for 90% of the TTL. Any call may be cancelled: the client then removes what it has written.
@@ -71,9 +73,7 @@ class Lock(AsyncOnly):
         self._label = label
         self._acquisition: Acquisition | None = None
         """The latest acquisition. `acquire` refuses to start another until this one has ended."""
-        self._block: asyncio.Task[Any] | None = None
-        """The task that is inside ``async with``."""
-        self._cancelled_block = False
+        self._callers = Callers()
 
     @property
     def held(self) -> bool:
@@ -89,7 +89,8 @@ class Lock(AsyncOnly):
     def _is_in_use(self) -> bool:
         return self._acquisition is not None and not self._acquisition.is_ended
 
-    async def acquire(self) -> int:
+    @returns_coroutine
+    def acquire(self) -> Coroutine[Any, Any, int]:
         """Wait for the lock, for at most the `timeout` that it was created with.
 
         Waiters are served in order of arrival while no node fails. An outage is waited out like another holder. An
@@ -106,10 +107,15 @@ class Lock(AsyncOnly):
             BadRequest: This object is already waiting, or was acquired and not released. A lost lock must also be
                 released before it is acquired again.
         """
+        return self._acquire(self._callers.begin_attempt())
+
+    async def _acquire(self, attempt: Attempt) -> int:
         if self._is_in_use:
             raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
+        self._callers.latest = attempt
         acquisition = await self._take_key()
-        acquisition.hold(self._cancel_block)
+        acquisition.hold(self._callers.cancel_block)
+        self._callers.record_success(attempt)
         self.token, self.slot = acquisition.token, self._keys.index(acquisition.key)
         return self.token
 
@@ -199,32 +205,53 @@ class Lock(AsyncOnly):
             await self._acquisition.wait_ended(None if timeout is None else as_seconds(timeout))
         return not self.held
 
-    async def release(self) -> bool:
+    @returns_coroutine
+    def release(self) -> Coroutine[Any, Any, bool]:
         """Give up the lock, or the wait for it. Releasing a lock that is not held is not an error.
 
         This raises nothing in an outage. If it is cancelled or no node answers, the client goes on trying until it
         closes. After that, the TTL frees the lock.
 
+        Any task or thread may release the lock. But after a caller's `acquire()` has raised, its next `release()`
+        leaves another caller's lock or wait alone, so it is safe in a `finally` block.
+
         Returns:
             Whether the lock was held until now. After an acquisition, `False` means that the lock was lost or had
-            already been released.
+            already been released. It is also `False` if the lock was left to another caller.
         """
+        return self._release_as(current_caller())
+
+    async def _release_as(self, caller: Caller) -> bool:
+        return await self._release(self._choose_release(caller))
+
+    def _choose_release(self, caller: Caller) -> Attempt | None:
+        return self._callers.choose_release(caller, self._shown, self._is_in_use)
+
+    async def _release(self, attempt: Attempt | None) -> bool:
         acquisition = self._acquisition
-        if acquisition is None or acquisition.is_ended or acquisition.is_inherited:
+        if acquisition is None or (removal := self._abandon(attempt)) is None:
             return False
-        await asyncio.wait([acquisition.end()])
+        await asyncio.wait([removal])
         return acquisition.phase is AcquisitionPhase.RELEASED
 
-    def _abandon(self) -> asyncio.Task[None] | None:
-        """Start the release without suspending. Returns the clean-up task, or None if there is nothing to release."""
+    def _abandon(self, attempt: Attempt | None) -> asyncio.Task[None] | None:
+        """Start to end an attempt's acquisition, without suspending. Returns the clean-up task, if any."""
         acquisition = self._acquisition
-        return None if acquisition is None or acquisition.is_ended or acquisition.is_inherited else acquisition.end()
+        if attempt is None or attempt is not self._callers.latest:
+            return None
+        if acquisition is None or acquisition.is_ended or acquisition.is_inherited:
+            return None
+        if attempt.is_released_by_other:
+            self._callers.cancel_block()
+        return acquisition.end()
 
-    def lost_error(self) -> LockLost:
+    def lost_error(self, attempt: Attempt | None = None) -> LockLost:
         """Return the error that ends a block whose lock was lost. Applications use `loss`.
 
         :meta private:
         """
+        if attempt is not None and attempt.is_released_by_other:
+            return LockLost(f"{self._shown} was lost: another task or thread released it")
         acquisition = self._acquisition
         reason = (acquisition and acquisition.loss) or "it could not be renewed in time, or its key was changed"
         if acquisition is not None and acquisition.is_inherited:
@@ -241,24 +268,21 @@ class Lock(AsyncOnly):
     def _fence(self) -> Fence:
         return Fence(self._store, self._shown, self._acquisition if self.held else None, self._ttl)
 
-    def _cancel_block(self) -> None:
-        if self._block is not None:
-            self._cancelled_block = self._block.cancel()
-
     async def __aenter__(self) -> Self:
-        await self.acquire()
-        self._block, self._cancelled_block = asyncio.current_task(), False
+        await self._acquire(attempt := self._callers.begin_attempt())
+        self._callers.enter_block(attempt, asyncio.current_task())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        block, self._block = self._block, None
+        block = self._callers.exit_block()
+        attempt = block.attempt
         # As in `asyncio.timeout`, a cancellation from elsewhere propagates, and is not replaced by `LockLost`.
-        is_own_cancel = self._cancelled_block and block is not None and not block.uncancel()
-        is_lost = self._is_in_use and not await self.release()
+        is_own_cancel = block.is_cancelled and block.task is not None and not block.task.uncancel()
+        is_lost = not await self._release(attempt) if attempt.mark_released() else attempt.is_released_by_other
         if is_lost and (kind is None or (is_own_cancel and kind is asyncio.CancelledError)):
-            raise self.lost_error()
+            raise self.lost_error(attempt)
 
 
 class Semaphore(Lock):

@@ -1,7 +1,11 @@
 """Locks, semaphores and elections of the blocking client, and their interruption by Ctrl-C."""
 
+import asyncio
 import gc
+import subprocess
+import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness.waiting import eventually
@@ -85,3 +89,82 @@ def test_an_interrupt_just_before_or_after_a_call_runs_leaves_the_lock_free(kv, 
     assert not lock.held
     assert not election.is_leader
     eventually(lambda: kv.get(name).value is None)
+
+
+def in_another_thread(call):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(call).result()
+
+
+@pytest.mark.parametrize("failure", [paxoskv.BadRequest, KeyboardInterrupt])
+@pytest.mark.parametrize("kind", ["lock", "election"])
+def test_a_failed_acquire_and_its_release_leave_another_threads_lock_alone(kv, monkeypatch, kind, failure):
+    name = f"shared/{kind}/{failure.__name__}"
+    lock, election = kv.lock(name, DAY), kv.election(name, DAY)
+    acquire, release = (lock.acquire, lock.release) if kind == "lock" else (election.campaign, election.resign)
+    in_another_thread(acquire)
+
+    def interrupted(coroutine, is_open_ended):
+        monkeypatch.undo()
+        coroutine.close()
+        raise KeyboardInterrupt
+
+    if failure is KeyboardInterrupt:
+        monkeypatch.setattr(kv._thread, "run", interrupted)
+    with pytest.raises(failure):
+        acquire()
+    assert not release()
+    assert lock.held or election.is_leader
+    release()
+    assert kv.get(name).value is None
+
+
+def test_a_block_whose_lock_another_thread_releases_raises_and_leaves_the_next_holder_alone(kv):
+    lock = kv.lock("shared/block", DAY)
+    with pytest.raises(paxoskv.LockLost, match="released it"), lock:
+        in_another_thread(lambda: (lock.release(), lock.acquire()))
+    assert lock.release()
+    with lock:
+        assert lock.release()
+
+
+def test_a_failure_does_not_follow_a_pooled_thread_into_its_next_job(kv):
+    lock = kv.lock("shared/pooled", DAY)
+    lock.acquire()
+
+    async def main():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        with pytest.raises(paxoskv.BadRequest):
+            await asyncio.to_thread(lock.acquire)
+        return await asyncio.to_thread(lock.release)
+
+    assert asyncio.run(main())
+
+
+GREENLETS = """
+import sys
+from gevent import monkey
+monkey.patch_all(thread=sys.argv[2] == "True")
+import gevent, paxoskv.sync
+
+def intrude():
+    try:
+        lock.acquire()
+    except paxoskv.BadRequest:
+        gevent.sleep(0)
+    return lock.release()
+
+with paxoskv.sync.connect(sys.argv[1], timeout=30) as kv:
+    try:
+        with kv.lock("shared/greenlets") as lock:
+            print(gevent.spawn(intrude).get(), lock.held, gevent.spawn(lock.release).get())
+    except paxoskv.LockLost:
+        print("lost")
+"""
+
+
+@pytest.mark.parametrize("patches_threads", [True, False])
+def test_each_greenlet_is_a_caller_of_its_own(cluster, patches_threads):
+    program = [sys.executable, "-W", "ignore", "-c", GREENLETS, cluster.endpoints[0], str(patches_threads)]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=60)
+    assert done.stdout.split() == ["False", "True", "True", "lost"], done.stderr

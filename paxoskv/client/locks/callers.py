@@ -1,0 +1,162 @@
+"""Decides whose acquisition a release may end, when several tasks or threads share a lock or election object.
+
+Any caller may release the object's acquisition, because one thread may acquire a lock and another finish the work. But
+the `release` in `try: acquire() ... finally: release()` also runs after a failed `acquire`, and must not free the lock
+of the caller that got it. Hence two rules:
+
+1. After a caller's attempt has failed, its next release ends only an acquisition of its own.
+2. A `with` block releases only its own caller's acquisition, and learns if another caller has released that.
+
+The caller is whoever calls the method, not whoever runs the coroutine: `asyncio.wait_for` on Python 3.11, `shield` and
+`create_task` run it in another task. So the methods are plain functions that identify the caller and return a
+coroutine. An attempt counts as failed until it has succeeded, because it may be cancelled before it starts.
+
+The blocking client uses this class from its callers' threads. It takes no locks, because a signal handler may release.
+"""
+
+import asyncio
+import inspect
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from paxoskv.client.mistakes import log_mistake
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class _Thread:
+    """A caller outside asyncio."""
+
+    def __init__(self) -> None:
+        self.ident = threading.get_ident()
+
+
+# Unlike a thread-local variable, this tells greenlets apart even if threads are not patched, and it does not carry one
+# job's failure over to the next job that `asyncio.to_thread` gives to the same thread.
+_THREAD: Final[ContextVar[_Thread | None]] = ContextVar("paxoskv lock caller", default=None)
+
+Caller = asyncio.Task[Any] | _Thread
+
+
+def current_caller() -> Caller:
+    """Return the running task, or else an object that stands for this thread or greenlet."""
+    loop = asyncio._get_running_loop()
+    if loop is not None and (task := asyncio.current_task(loop)) is not None:
+        return task
+    thread = _THREAD.get()
+    if thread is None or thread.ident != threading.get_ident():  # A thread may have a copy of another one's context.
+        _THREAD.set(thread := _Thread())
+    return thread
+
+
+def returns_coroutine(method: F) -> F:
+    """Mark a plain method as a coroutine function, for tools such as `unittest.mock.create_autospec`."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(method)
+    else:
+        method._is_coroutine = asyncio.coroutines._is_coroutine  # type: ignore[attr-defined]
+    return method
+
+
+class Attempt:
+    """One call of `acquire` or `campaign`."""
+
+    def __init__(self, caller: Caller) -> None:
+        self.caller = weakref.ref(caller)
+        """Weak, so that a lock does not keep a finished task and its result alive."""
+        self.is_released = False
+        """Whether a release has chosen this attempt."""
+        self.is_released_by_other = False
+        """Whether the first such release came from another caller."""
+
+    def mark_released(self, is_by_other: bool = False) -> bool:
+        """Record a release, and return whether it is the first."""
+        if self.is_released:
+            return False
+        self.is_released, self.is_released_by_other = True, is_by_other
+        return True
+
+
+@dataclass(slots=True, eq=False)
+class Block:
+    """An open `with` or `async with` block."""
+
+    attempt: Attempt
+    """The latest successful attempt of its caller, which may release and acquire again inside the block."""
+    task: asyncio.Task[Any] | None
+    """The task to cancel if the lock is lost. A blocking client's block has none."""
+    is_cancelled: bool = False
+
+
+class Callers:
+    """The callers of one lock or election object."""
+
+    def __init__(self) -> None:
+        self.latest: Attempt | None = None
+        """The attempt that started the object's latest acquisition. A refused attempt starts none."""
+        self._failed: weakref.WeakSet[Caller] = weakref.WeakSet()
+        """The callers whose last attempt has not succeeded, and that have not released since."""
+        self._blocks: list[Block] = []
+        """There are several only if a caller enters a block after another block's lock has been released."""
+
+    def begin_attempt(self) -> Attempt:
+        """Record an attempt of the current caller."""
+        attempt = Attempt(current_caller())
+        self.record_failure(attempt)
+        return attempt
+
+    def record_failure(self, attempt: Attempt) -> None:
+        """Keep the caller's next release from ending another caller's acquisition."""
+        if (caller := attempt.caller()) is not None:
+            self._failed.add(caller)
+
+    def record_success(self, attempt: Attempt) -> None:
+        """Record that the attempt's caller has the lock."""
+        if (caller := attempt.caller()) is not None:
+            self._failed.discard(caller)
+            for block in self._blocks_of(caller):
+                block.attempt = attempt
+
+    def choose_release(self, caller: Caller, shown: str, is_in_use: bool) -> Attempt | None:
+        """Return the attempt that this caller's release ends, if any. `shown` names the object in the log."""
+        attempt, has_failed = self.latest, caller in self._failed
+        self._failed.discard(caller)
+        if attempt is None:
+            return None
+        is_other = attempt.caller() is not caller
+        if has_failed and is_other:
+            if is_in_use:
+                log_mistake(
+                    f"{shown} was not released: this caller's own attempt has failed, and another caller is using the "
+                    "same object. Give each task or thread an object of its own"
+                )
+            return None
+        attempt.mark_released(is_other)
+        return attempt
+
+    def enter_block(self, attempt: Attempt, task: asyncio.Task[Any] | None = None) -> None:
+        """Open a block for a successful attempt."""
+        self._blocks.append(Block(attempt, task))
+
+    def exit_block(self) -> Block:
+        """Close the current caller's innermost block. A framework may end a block elsewhere; then close the newest."""
+        blocks = self._blocks_of(current_caller()) or self._blocks[-1:]
+        if not blocks:
+            # `ExitStack.push` exits a lock that was acquired without a block.
+            return Block(self.latest or Attempt(current_caller()), None)
+        self._blocks.remove(blocks[-1])
+        return blocks[-1]
+
+    def cancel_block(self) -> None:
+        """Cancel the task that is in a block of the latest acquisition, unless that has been done."""
+        block = next((each for each in reversed(self._blocks) if each.attempt is self.latest), None)
+        if block is not None and block.task is not None and not block.is_cancelled:
+            block.is_cancelled = block.task.cancel()
+
+    def _blocks_of(self, caller: Caller) -> list[Block]:
+        return [block for block in self._blocks.copy() if block.attempt.caller() is caller]
