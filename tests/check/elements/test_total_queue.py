@@ -159,9 +159,30 @@ def test_only_lost_and_invented_elements_fail(calls, verdict, words):
     assert words in found.sentence
 
 
-def test_the_error_of_an_empty_dequeue_is_also_read_from_a_log():
-    log = b"0\t:invoke\t:enqueue\t1\n0\t:ok\t:enqueue\t1\n0\t:invoke\t:dequeue\tnil\n0\t:fail\t:dequeue\tnil\t:empty\n"
-    assert check(read_for_model(io.BytesIO(log), TotalQueue())).verdict is Verdict.ILLEGAL
+@pytest.mark.parametrize("separator", ["\t", "   "], ids=["tabs", "spaces"])
+@pytest.mark.parametrize(
+    "prefix", ["", "INFO [2020-01-01 00:00:00,000] jepsen worker 0 - jepsen.util "], ids=["txt", "log"]
+)
+def test_only_the_whole_error_in_a_log_says_that_the_queue_was_empty(prefix, separator):
+    def verdict(ending):
+        rows = ["0|:invoke|:enqueue|1", "0|:ok|:enqueue|1", "0|:invoke|:dequeue|nil", f"0|:fail|:dequeue|{ending}"]
+        log = "".join(f"{prefix}{row}\n" for row in rows).replace("|", separator)
+        return check(read_for_model(io.BytesIO(log.encode()), TotalQueue())).verdict
+
+    for ending in ("nil|:empty", "nil|exhausted", 'nil|"empty"', "nil|:empty|\r", ":exhausted", "[1 2]|:empty"):
+        assert verdict(ending) is Verdict.ILLEGAL, ending
+    errors = ["connection pool exhausted", "pool|exhausted", ":pool :exhausted", '"list is empty"', "empty reply", ""]
+    for ending in (*[f"nil|{error}" for error in errors], "pool exhausted", "nil|[:pool :exhausted]"):
+        assert verdict(ending) is Verdict.UNKNOWN, ending
+
+
+@pytest.mark.parametrize("ending", ["[:a nil] :error :empty", "nil :error :empty", "[:a :empty]", ":empty"])
+def test_an_empty_dequeue_drains_the_key_of_its_pair_and_no_other(ending):
+    entries = [f"{type_} :f :enqueue :value [:{key} 1]" for key in "ab" for type_ in ("invoke", "ok")]
+    entries += ["invoke :f :dequeue :value [:a nil]", f"fail :f :dequeue :value {ending}"]
+    text = "".join(f"{{:process 0 :type :{entry}}}\n" for entry in entries)
+    result = check(read_for_model(io.BytesIO(text.encode()), TotalQueue()))
+    assert [key.verdict for key in result.keys] == [Verdict.ILLEGAL, Verdict.UNKNOWN]
 
 
 def test_the_counts_are_those_of_jepsen():

@@ -9,7 +9,7 @@ from paxoskv.check.models import EMPTY_QUEUE
 def mark_empty_dequeues(entries: Iterable[Entry]) -> Iterator[Entry]:
     """Drop each entry's last field, its error. If that says that a dequeue found nothing, it becomes the value."""
     for line, process, type_, function, value, time, key, error in entries:
-        is_empty = (type_, function) == ("fail", "dequeue") and error in EMPTY_QUEUE and not isinstance(value, tuple)
+        is_empty = (type_, function) == ("fail", "dequeue") and error in EMPTY_QUEUE
         yield line, process, type_, function, error if is_empty else value, time, key
 
 

@@ -7,8 +7,9 @@ from typing import Literal
 
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair, key_mismatch
-from paxoskv.check.history import OK
+from paxoskv.check.history import FAILED, OK
 from paxoskv.check.model.tagging import is_same
+from paxoskv.check.models import EMPTY_QUEUE
 
 Form = Literal["wrapped", "bare", "either"]
 """Whether the completions of a function are [key value], the value alone, or fit both."""
@@ -31,7 +32,9 @@ def unwrap(recording: Recording, calls: Sequence[JepsenCall], collection_reads: 
     for call in calls:
         call.inner_key, call.argument = call.argument
         if call.outcome != OK:
-            call.result = call.result[1] if is_pair(call.result) else None
+            # The word that says that a queue was empty may come without the key.
+            is_empty = call.function == "dequeue" and call.outcome == FAILED and call.result in EMPTY_QUEUE
+            call.result = call.result[1] if is_pair(call.result) else call.result if is_empty else None
         elif call.result is not None:
             answered[call.function].append(call)
     answers = _Answers(calls, collection_reads)
