@@ -54,8 +54,12 @@ class ElementCounts:
             queue, they never came out. In a set, they are not in the last read, and no call may have removed them.
         unanswered: The number of unanswered dequeues and drains, or of the unanswered reads at the end of a set.
         recovered: The number of elements that were seen although their enqueue or add failed or was not answered.
-        duplicated: The number of times that an element came out of a queue more often than it was enqueued.
+        duplicated: The number of times that an element came out of a queue more often than it was enqueued, or was
+            repeated within one read of a set.
         invented: The number of elements that were seen although no call tried to enqueue or add them.
+        recovered_elements: The recovered elements, each once, written like those in `missing`.
+        duplicated_elements: The same for the duplicated elements.
+        invented_elements: The same for the invented elements.
     """
 
     acknowledged: int
@@ -64,6 +68,9 @@ class ElementCounts:
     recovered: int
     duplicated: int
     invented: int
+    recovered_elements: tuple[str, ...] = ()
+    duplicated_elements: tuple[str, ...] = ()
+    invented_elements: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)

@@ -4,10 +4,12 @@ import json
 import warnings
 
 import pytest
+from click.testing import CliRunner
 
 from check.formats.jepsen_lines import call
 from check.formats.json_lines import Echo, failed, line, load
-from paxoskv.check import HistoryWarning, NotLinearizable, Unreadable, assert_linearizable, check
+from paxoskv.check import HistoryWarning, Model, NotLinearizable, Unreadable, assert_linearizable, check
+from paxoskv.cli import main
 
 PUT = line("put", 0, value=1)
 
@@ -116,6 +118,58 @@ def test_a_pass_in_which_nothing_was_read_has_a_warning(model, blind, observatio
     assert warning.startswith("nothing was ever read")
     result = check(load(blind + observation, model))
     assert (result.verdict.value, result.warnings) == ("ok", [])
+
+
+class Cell(Model):
+    def initial(self):
+        return None
+
+    def step(self, state, operation):
+        if operation.kind == "write":
+            return [operation.argument]
+        return [state] if operation.result == state else []
+
+
+def ended(outcome, function, value):
+    return "".join(f"{{:process 9, :type :{each}, :f :{function}, :value {value}}}\n" for each in ("invoke", outcome))
+
+
+@pytest.mark.parametrize(
+    ("model", "write", "read", "nothing", "something"),
+    [
+        (None, ("write", 1), ("read", "nil"), "nil", 1),
+        (None, ("add", 1), ("read", "nil"), 0, 1),
+        ("set", ("add", 1), ("read", "nil"), "#{}", "#{1}"),
+        ("queue", ("enqueue", 1), ("dequeue", "nil"), "nil", 1),
+        ("total-queue", ("enqueue", 1), ("drain", "nil"), "[]", "[1]"),
+        ("multi-register", ("txn", "[[:w 1 1]]"), ("txn", "[[:r 1 nil]]"), "[[:r 1 nil]]", "[[:r 1 1]]"),
+        (Cell(), ("write", 1), ("read", "nil"), "nil", 1),
+    ],
+    ids=["register", "counter", "set", "queue", "total-queue", "multi-register", "own model"],
+)
+def test_a_pass_without_a_write_that_is_acknowledged_or_seen_has_a_warning(model, write, read, nothing, something):
+    def warnings_of(outcome, seen):
+        result = check(load(ended(outcome, *write) + call(*read, result=seen), model))
+        assert result.verdict.value == "ok"
+        return [each[:17] for each in result.warnings]
+
+    assert warnings_of("fail", nothing) == warnings_of("info", nothing) == ["no write is known"]
+    assert warnings_of("ok", something) == warnings_of("info", something) == []
+
+
+def test_deleting_an_absent_key_or_reading_the_initial_value_shows_no_write():
+    assert check(load(line("delete", 0, result=False) + line("get", 2, result=None))).warnings
+    history = load(ended("fail", "write", 1) + call("read", result=5), initial=b"5")
+    assert "no write is known" in check(history).warnings[0]
+
+
+@pytest.mark.parametrize(("model", "write", "read"), [("register", "write", "read"), ("queue", "enqueue", "dequeue")])
+def test_a_warning_is_in_the_text_the_json_and_the_report(model, write, read, tmp_path):
+    arguments = ["check", "-", "--model", model, "--json", "--html", str(tmp_path / "report.html")]
+    result = CliRunner().invoke(main, arguments, input=ended("fail", write, 1) + call(read))
+    [warning] = json.loads(result.stdout)["warnings"]
+    assert (result.exit_code, result.stderr) == (0, f"warning: {warning}\n")
+    assert warning in (tmp_path / "report.html").read_text()
 
 
 def test_an_acquire_observes_the_lock():

@@ -8,7 +8,7 @@ elements were acknowledged, and which of those it never shows again.
 import math
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 from paxoskv.check.elements.calls import join_names
 from paxoskv.check.model.model import ModelHistory, ModelOperation
@@ -18,6 +18,15 @@ from paxoskv.check.model.tagging import tag_elements, tag_model_value
 from paxoskv.check.models import Queue, Set, element_of, reports_change
 from paxoskv.check.sentences import count_of, printable, quote
 from paxoskv.check.verdict import ElementCounts, KeyVerdict
+
+_MISSING: Final = "never seen again"
+_NAMED_IN: Final = {
+    "recovered": "recovered_elements",
+    "duplicated": "duplicated_elements",
+    "invented": "invented_elements",
+    _MISSING: "missing",
+}
+"""Each fate of an element, and the field of `ElementCounts` that names the elements."""
 
 
 class QueueTally:
@@ -64,15 +73,24 @@ def _names(elements: Iterable[Hashable]) -> tuple[str, ...]:
     return tuple(printable(abbreviate(each)) for each in elements)
 
 
+def _sorted_names(elements: Iterable[Hashable]) -> tuple[str, ...]:
+    return _names(in_order(list(elements)))
+
+
 def _count_queue(operations: Sequence[ModelOperation], initial: Iterable[Hashable]) -> ElementCounts:
     tally = QueueTally(operations, initial)
+    recovered = (tally.delivered & tally.attempted) - tally.acknowledged
+    duplicated = tally.delivered - tally.attempted - tally.invented
     return ElementCounts(
         acknowledged=tally.acknowledged.total(),
         missing=_names(tally.missing.elements()),
         unanswered=sum(each.outcome == "unknown" and each.kind != "enqueue" for each in operations),
-        recovered=((tally.delivered & tally.attempted) - tally.acknowledged).total(),
-        duplicated=(tally.delivered - tally.attempted - tally.invented).total(),
+        recovered=recovered.total(),
+        duplicated=duplicated.total(),
         invented=tally.invented.total(),
+        recovered_elements=_sorted_names(recovered),
+        duplicated_elements=_sorted_names(duplicated),
+        invented_elements=_sorted_names(tally.invented),
     )
 
 
@@ -95,8 +113,14 @@ def _count_set(operations: Sequence[ModelOperation], initial: Iterable[Hashable]
     last_reads = [each for each in reads if each.finish is not None and each.finish >= last_start]
     present = set[Hashable]().union(*(tag_elements(each.result or ()) for each in last_reads))
     seen: set[Hashable] = set()
+    duplicated: Counter[Hashable] = Counter()
     for each in reads:
-        seen |= tag_elements(each.result or ())
+        listed = each.result or ()
+        distinct = tag_elements(listed)
+        seen |= distinct
+        if len(distinct) < len(listed):
+            duplicated |= Counter(map(tag_model_value, listed)) - Counter(distinct)
+    recovered, invented = (seen & attempted) - added_at.keys(), seen - attempted
     removed = {element for element, finish in removed_at.items() if finish >= added_at.get(element, math.inf)}
     return ElementCounts(
         acknowledged=len(added_at),
@@ -104,9 +128,12 @@ def _count_set(operations: Sequence[ModelOperation], initial: Iterable[Hashable]
         unanswered=sum(
             each.kind == "read" and each.outcome == "unknown" and each.start >= last_start for each in operations
         ),
-        recovered=len((seen & attempted) - added_at.keys()),
-        duplicated=0,
-        invented=len(seen - attempted),
+        recovered=len(recovered),
+        duplicated=duplicated.total(),
+        invented=len(invented),
+        recovered_elements=_sorted_names(recovered),
+        duplicated_elements=_sorted_names(duplicated),
+        invented_elements=_sorted_names(invented),
     )
 
 
@@ -116,25 +143,35 @@ def describe_counts(keys: Sequence[KeyVerdict]) -> str:
     if not counts:
         return ""
     parts = [f"{sum(each.acknowledged for each in counts):,} acknowledged"]
-    totals = {word: sum(getattr(each, word) for each in counts) for word in ("recovered", "duplicated", "invented")}
-    parts += [f"{total:,} {word}" for word, total in totals.items() if total]
-    missing = _missing_names(keys)
-    parts.append(f"{len(missing):,} never seen again" + (f": {join_names(missing)}" if missing else ""))
+    totals = {fate: sum(getattr(each, fate) for each in counts) for fate in ("recovered", "duplicated", "invented")}
+    parts += [f"{total:,} {fate} ({join_names(_named(keys, fate))})" for fate, total in totals.items() if total]
+    missing = _named(keys, _MISSING)
+    parts.append(f"{len(missing):,} {_MISSING}" + (f": {join_names(missing)}" if missing else ""))
     return ", ".join(parts)
 
 
-def _missing_names(keys: Sequence[KeyVerdict]) -> list[str]:
+def names_by_fate(keys: Sequence[KeyVerdict]) -> dict[str, list[tuple[bytes, tuple[str, ...]]]]:
+    """For each fate that some element had, the keys concerned with the names of their elements."""
+    found = {fate: _names_by_key(keys, fate) for fate in _NAMED_IN}
+    return {fate: listed for fate, listed in found.items() if listed}
+
+
+def _names_by_key(keys: Sequence[KeyVerdict], fate: str) -> list[tuple[bytes, tuple[str, ...]]]:
+    field = _NAMED_IN[fate]
+    return [(each.key, names) for each in keys if each.elements and (names := getattr(each.elements, field))]
+
+
+def _named(keys: Sequence[KeyVerdict], fate: str) -> list[str]:
     return [
-        f"{name} of key {quote(each.key)}" if len(keys) > 1 else name
-        for each in keys
-        if each.elements is not None
-        for name in each.elements.missing
+        f"{name} of key {quote(key)}" if len(keys) > 1 else name
+        for key, names in _names_by_key(keys, fate)
+        for name in names
     ]
 
 
 def warn_of_missing(history: ModelHistory, keys: Sequence[KeyVerdict]) -> str:
     """The warning for a pass with elements that were never seen again, or else an empty string."""
-    if not (missing := _missing_names(keys)):
+    if not (missing := _named(keys, _MISSING)):
         return ""
     counts = [each.elements for each in keys if each.elements is not None]
     unanswered = sum(each.unanswered for each in counts if each.missing)

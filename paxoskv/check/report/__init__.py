@@ -17,7 +17,7 @@ from paxoskv.check.models import property_of
 from paxoskv.check.report import document, model_page, transaction_page
 from paxoskv.check.report.chunks import Chunks, KeyLocation, text_of
 from paxoskv.check.report.key_prefix import common_prefix
-from paxoskv.check.sentences import describe, quote
+from paxoskv.check.sentences import describe, printable, quote
 from paxoskv.check.transactions.history import TransactionHistory
 from paxoskv.check.transactions.result import TransactionResult
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict
@@ -122,10 +122,14 @@ def _write(target: TextIO, history: History, result: Result, source: str, operat
     middle, data_marker, tail = rest.partition("{{data}}")
     assert chunks_marker, "page.html has a placeholder for the operations"
     assert data_marker, "page.html has a placeholder for the data"
+    warnings = "".join(
+        f"<p><b>Warning:</b> {html.escape(printable(each))}</p>" for each in (*history.warnings, *result.warnings)
+    )
     substitutions = document.parts(__name__, "page.css", _SCRIPTS) | {
         "title": html.escape(f"{headline}: {source}" if source else headline),
         "colour": _COLOURS[result.verdict].replace("#", "%23"),
         "headline": html.escape(headline),
+        "warnings": f'<div id="warnings" role="alert">{warnings}</div>' if warnings else "",
         "sentences": "\n".join(
             f"<li>{html.escape(f'{_name(each.key)}: {each.sentence}')}</li>"
             for each in _ranked(result)[:_SENTENCES_MAX]

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 from typing import Final, NamedTuple
 
-from paxoskv.check.elements.accounting import describe_counts
+from paxoskv.check.elements.accounting import describe_counts, names_by_fate
 from paxoskv.check.model.counterexample import Counterexample, ElementAnomaly, Step, by_start
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.models import property_of
@@ -81,15 +81,10 @@ def _overview(history: ModelHistory, result: Result) -> Iterator[str]:
         yield f'<p><b class="unknown">Warning:</b> {_text(warning)}</p>'
     if counts := describe_counts(result.keys):
         yield f"<p><b>Elements:</b> {_text(counts)}</p>"
-    listed = [
-        '<p class="call">'
-        + _text(f"Key {quote(each.key)}: " * bool(each.key) + ", ".join(each.elements.missing))
-        + "</p>"
-        for each in result.keys
-        if each.elements is not None and each.elements.missing
-    ]
-    if listed:
-        yield f"<details><summary>All elements that were never seen again</summary>{''.join(listed)}</details>"
+    for fate, by_key in names_by_fate(result.keys).items():
+        lines = [f"Key {quote(key)}: " * bool(key) + ", ".join(names) for key, names in by_key]
+        listed = "".join(f'<p class="call">{_text(line)}</p>' for line in lines)
+        yield f"<details><summary>All elements that were {fate}</summary>{listed}</details>"
 
 
 def _key_section(history: ModelHistory, verdict: KeyVerdict, prefix: bytes) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 import click
 
 from paxoskv.check import History, KeyVerdict, Result, Verdict, Way
-from paxoskv.check.elements.accounting import describe_counts
+from paxoskv.check.elements.accounting import describe_counts, names_by_fate
 from paxoskv.check.elements.calls import NAMED_MAX
 from paxoskv.check.formats import line_of_operation
 from paxoskv.check.model.model import ModelHistory
@@ -180,7 +180,7 @@ def _findings(keys: list[KeyVerdict], history: History | ModelHistory) -> list[s
 
 def _element_notes(result: Result) -> list[str]:
     counts = describe_counts(result.keys)
-    is_cut_short = sum(len(key.elements.missing) for key in result.keys if key.elements is not None) > NAMED_MAX
+    is_cut_short = any(sum(len(names) for _, names in each) > NAMED_MAX for each in names_by_fate(result.keys).values())
     return [f"elements: {counts}" + "; --json lists all" * is_cut_short] if counts else []
 
 

@@ -7,6 +7,7 @@ import shlex
 from dataclasses import replace
 
 import pytest
+from click.testing import CliRunner
 from harness.examples import invoke
 
 from check.elements import test_agreement, test_total_queue
@@ -15,6 +16,7 @@ from check.model.histories import sequence
 from paxoskv.check import ModelHistory, ModelRecorder, NotLinearizable, Verdict, assert_linearizable, check, write_edn
 from paxoskv.check.formats import read_for_model
 from paxoskv.check.models import Mutex, Queue, Set, TotalQueue
+from paxoskv.cli import main
 
 GONE = range(7001, 7100)
 HIDDEN = {
@@ -80,6 +82,27 @@ def test_updates_of_a_set_that_return_0_or_1_get_a_warning():
     [warning] = check(ModelHistory(Set(), sequence(add("a", 1), add("b", 0), read("a", "b")))).warnings
     assert warning.startswith("2 updates of the set returned 0 or 1")
     assert check(ModelHistory(Set(), sequence(add(0, 0), add(1, 1), add(2, True), read(0, 1, 2)))).warnings == []
+
+
+@pytest.mark.parametrize(
+    ("name", "write", "look"),
+    [("total-queue", "enqueue", "drain"), ("queue", "enqueue", "drain"), ("set", "add", "read")],
+)
+def test_one_anomaly_hides_no_element_of_another(name, write, look, tmp_path):
+    invented = [str(each) for each in range(9001, 9013)]
+    entries = [(type_, write, element) for element in (7001, 7002) for type_ in ("invoke", "ok")]
+    entries += [("invoke", write, 7003), ("fail", write, 7003), ("invoke", look, "nil")]
+    entries += [("ok", look, f"[7002 7002 7003 {' '.join(invented)}]")]
+    file, report = tmp_path / "history.edn", tmp_path / "report.html"
+    file.write_text("".join("{{:process 0, :type :{}, :f :{}, :value {}}}\n".format(*each) for each in entries))
+    arguments = ["check", "--model", name, str(file), "--html", str(report)]
+    [line] = re.findall("^elements: .*", CliRunner().invoke(main, arguments).stdout, re.M)
+    assert "1 recovered (7003), 1 duplicated (7002), 12 invented (9001, 9002," in line
+    assert line.endswith("and 2 more), 1 never seen again: 7001; --json lists all")
+    assert f'invented</summary><p class="call">{", ".join(invented)}<' in report.read_text()
+    counts = json.loads(CliRunner().invoke(main, [*arguments, "--json"]).stdout)["keys"][0]["elements"]
+    named = [counts[f"{fate}_elements"] for fate in ("recovered", "duplicated", "invented")]
+    assert named == [["7003"], ["7002"], invented]
 
 
 def test_no_search_follows_a_proved_violation():

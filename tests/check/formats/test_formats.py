@@ -294,7 +294,8 @@ def test_a_misspelled_field_gives_one_warning() -> None:
     history = read(io.BytesIO("\n\n".join([CALL, misspelled, misspelled, stale]).encode()))
     assert len(history) == 4
     assert history.warnings == ['ignored the unknown field "finished"; did you mean "finish"?']
-    result = CliRunner().invoke(main, ["check", "--json", "-"], input=misspelled + "\n" + stale)
+    other_key = json.dumps(json.loads(CALL) | {"key": "other", "client": "other"})
+    result = CliRunner().invoke(main, ["check", "--json", "-"], input=f"{other_key}\n{misspelled}\n{stale}")
     assert result.stderr == f"warning: {history.warnings[0]}\n"
     assert json.loads(result.stdout)["warnings"] == history.warnings
 
