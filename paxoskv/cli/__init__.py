@@ -250,12 +250,6 @@ def check_writable(context: click.Context, parameter: click.Parameter, path: Pat
     return path
 
 
-def check_not_input(path: Path | None, source: str | Path, option: str) -> None:
-    """Refuse to overwrite the input file."""
-    if path is not None and source != "-" and path.is_file() and Path(source).exists() and path.samefile(source):
-        raise click.UsageError(f"{option} {path} is also the input file; give another one")
-
-
 def make_console(*, stderr: bool = False) -> "Console":
     """Create a rich console that propagates BrokenPipeError instead of exiting with 1."""
     from rich.console import Console

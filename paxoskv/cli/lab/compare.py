@@ -11,6 +11,7 @@ from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Seconds, check_writable, js
 from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.cli.lab.workload import plan_of, workload_options
 from paxoskv.cli.params import ElectionTimeout, FilePath, Keyword
+from paxoskv.cli.reports import clear_reports
 from paxoskv.cli.streams import say
 from paxoskv.core.limits import Limits
 from paxoskv.tools.compare import runner, scenarios
@@ -96,6 +97,7 @@ def compare(
     pace = Pace(duration or (1.0 if quick else Pace().seconds), quick)
     workload = Load.of(plan_of([], pace.seconds, **options))
     _check_limits(workload)
+    clear_reports({"--html": html})
     make_folder(folder, "--dir")
     chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]
     raft = Raft if election_timeout is None else Raft.with_election_timeout(election_timeout)

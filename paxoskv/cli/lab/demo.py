@@ -15,6 +15,7 @@ from paxoskv.check.sentences import quote
 from paxoskv.cli import DEFINITE_ERROR, Seconds, json_option, make_console, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
+from paxoskv.cli.reports import clear_reports
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.tools.local import demo as demonstration
@@ -111,6 +112,7 @@ def demo(
 
     out = out or folder or Path(_OUT)
     make_folder(out, "--out", 0o700 if out == folder else 0o777)
+    clear_reports({"--out": out / _REPORT_NAME})
     with interrupt_on_sigterm(), _folder(folder) as place:
         cluster = launcher.LocalCluster(
             launcher.prepare(place, nodes, base_port or launcher.free_base_port(nodes), mode)

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from paxoskv.cli import BAD_USAGE, Seconds, check_not_input, check_writable, is_given, json_option
+from paxoskv.cli import BAD_USAGE, Seconds, check_writable, is_given, json_option
 from paxoskv.cli.params import Keyword, UserPath
+from paxoskv.cli.reports import clear_reports
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
@@ -88,8 +89,7 @@ def film(
         raise click.UsageError("--events-max applies only to traces, not to --scenario")
     if start is not None and end is not None and start >= end:
         raise click.UsageError(f"--from {start:g} is not before --to {end:g}")
-    for trace in traces:
-        check_not_input(target, trace, "--html")
+    clear_reports({"--html": target}, traces)
     from paxoskv.tools.film import REELS_MAX, Cut, write_html
     from paxoskv.tools.film.footage import make_reels
     from paxoskv.wire.trace.reading import NotATrace
