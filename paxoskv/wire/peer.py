@@ -199,6 +199,8 @@ class PeerHello(Extensible, frozen=True):
     """What the node knows of the recipient's disk."""
     quarantined: bool = False
     """The node has just started, and other peers may yet refuse it (`server.peers.quarantine`)."""
+    is_protected: bool = False
+    """The node refuses to be open to the network. A node that it admits adopts this."""
 
     @property
     def starts(self) -> tuple[Start, ...]:

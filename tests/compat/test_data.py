@@ -207,7 +207,17 @@ def test_a_released_backup_restores_with_higher_versions(tmp_path, commit, mode,
     (tmp_path / "new").mkdir()
     with node_in_thread(tmp_path / "new") as (_, address):
         endpoint = str(Address(*address))
-        run(None, "restore", tmp_path / "backup", "--endpoints", endpoint, "--timeout", 60)
+        run(
+            None,
+            "restore",
+            tmp_path / "backup",
+            "--allow-non-atomic",
+            "--without-users",
+            "--endpoints",
+            endpoint,
+            "--timeout",
+            60,
+        )
         with paxoskv.sync.connect(endpoint, timeout=60, discover=False) as kv:
             restored = {found.key.decode(): found for found in kv.scan()}
             assert restored.keys() == entries.keys()

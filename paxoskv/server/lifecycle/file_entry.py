@@ -103,4 +103,6 @@ def table_of(document: dict[str, Any], node: int) -> dict[str, Any]:
 def with_table(file: ClusterConfig, table: dict[str, Any], without: set[int]) -> dict[str, Any]:
     """Return the file's contents with this node table in place of those with its id or one in `without`."""
     tables = {each["id"]: each for each in file.document["nodes"] if each["id"] not in without} | {table["id"]: table}
-    return file.document | {"nodes": [tables[node] for node in sorted(tables)]}
+    # The saved settings record `insecure` by themselves, and release 0.6.0 would refuse a copy that has it.
+    document = {name: value for name, value in file.document.items() if name != "insecure"}
+    return document | {"nodes": [tables[node] for node in sorted(tables)]}

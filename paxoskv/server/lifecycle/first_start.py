@@ -24,7 +24,7 @@ async def adopt_openness(startup: Startup, ask_if_open: protection.AskIfOpen) ->
     """Let a new node of cluster.toml be open to the network if its cluster already is. Raises PaxosKVError."""
     if startup.file is None or startup.entry is None or startup.waives_protection:
         return startup
-    if startup.directory.has(datafile.FILE) or startup.must_join():
+    if startup.directory.has(node_files.SETTINGS) or startup.must_join():
         return startup
     own = config.override(startup.entry, startup.overrides)
     if not protection.find_exposed(own, startup.listen_api):

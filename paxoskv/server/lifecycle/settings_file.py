@@ -11,6 +11,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.wire.security.protection import REQUIRED, UNSTATED
 
 _INTERVAL_S: Final = 1.0
 
@@ -34,6 +35,12 @@ class SettingsFile:
                 await asyncio.to_thread(self._directory.write, node_files.SETTINGS, self._settings)
         except StorageError as error:
             self._log.warning("settings not saved", error=str(error), effect="the next start needs the same options")
+
+    async def adopt_openness(self) -> None:
+        """Stop requiring protection, because the cluster that has admitted this node is open."""
+        if self._settings.protection == REQUIRED:
+            self._settings = replace(self._settings, protection=UNSTATED)
+            await self.save()
 
     async def follow(self, context: NodeContext) -> None:
         """Record departures until cancelled."""

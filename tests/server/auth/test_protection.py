@@ -9,7 +9,7 @@ import pytest
 from sim.system.scripted import run
 
 import paxoskv
-from paxoskv.client.admin.members import ask_if_open
+from paxoskv.client.admin.members import ask_if_open, begin_change
 from paxoskv.client.requests.rpc import call
 from paxoskv.server.lifecycle import protection
 from paxoskv.server.lifecycle.startup import Startup
@@ -32,7 +32,7 @@ def protected(monkeypatch, quick_logins):
 @pytest.fixture
 def from_earlier_release(monkeypatch):
     monkeypatch.setattr(Startup, "waives_protection", False)
-    monkeypatch.setattr(Startup, "_choose_protection", lambda _, own, saved: saved.protection if saved else UNSTATED)
+    monkeypatch.setattr(Startup, "_choose_protection", lambda _, saved: saved.protection if saved else UNSTATED)
 
 
 async def form(stage):
@@ -142,3 +142,24 @@ def test_a_cluster_that_was_declared_insecure_has_no_finding_and_passes_that_on_
         assert findings(stage) == []
 
     run(script, is_formed=False)
+
+
+@both_modes
+@pytest.mark.parametrize("cluster_has", [REQUIRED, UNSTATED])
+def test_a_node_that_an_edited_file_adds_adopts_the_choice_of_its_cluster(protected, monkeypatch, mode, cluster_has):
+    def choose(startup, saved):
+        return saved.protection if saved else REQUIRED if startup.node == 4 else cluster_has
+
+    async def script(stage, _):
+        await form(stage)
+        added = stage.cluster.add_server()
+        file = stage.cluster.write_file(dict(enumerate(stage.cluster.servers, 1)), epoch=2)
+        added.start()
+        await asyncio.sleep(1)
+        assert added.node.context.options.protection == REQUIRED
+        await on_machine(stage, 1, lambda kv: begin_change(kv, file.as_change()))
+        await asyncio.sleep(10)
+        assert (added.node.peers.is_joining, added.node.context.options.protection) == (False, cluster_has)
+
+    monkeypatch.setattr(Startup, "_choose_protection", choose)
+    run(script, mode, is_formed=False)

@@ -81,3 +81,30 @@ def test_https_without_a_certificate_is_refused_before_joining(tmp_path):
     result = subprocess.run([*command, "--http-tls"], capture_output=True, text=True, check=False, timeout=60)
     assert "give --tls-dir" in result.stderr
     assert not (tmp_path / "data").exists()
+
+
+def test_a_node_gives_up_tls_only_when_told_to_and_a_failed_start_does_not_count(tmp_path):
+    def start(*options):
+        cluster.start(1, [*file, "--node", "1", *options])
+        with paxoskv.sync.connect(cluster.endpoints, tls="--tls-dir" in options and certs / "ca.crt", timeout=30) as kv:
+            assert kv.get("key").value == b"secret"
+        assert cluster.stop(1) == 0
+
+    def refusal(*options):
+        command = [sys.executable, "-m", "paxoskv", "serve", *file, "--node", "1", *options]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        assert done.returncode == 2
+        return done.stderr
+
+    file, certs = ["--config", str(tmp_path / "cluster.toml")], tmp_path / "certs"
+    with running_cluster(tmp_path, nodes=1) as cluster:
+        assert CliRunner().invoke(main, ["put", "key", "secret", "--endpoints", cluster.endpoints[0]]).exit_code == 0
+        assert cluster.stop(1) == 0
+        certs.mkdir()
+        assert "ca.crt" in refusal("--tls-dir", str(certs))
+        start()
+        assert CliRunner().invoke(main, ["certs", *file]).exit_code == 0
+        start("--tls-dir", str(certs / "node-1"))
+        assert "has run with TLS" in refusal()
+        start("--no-tls")
+        start()

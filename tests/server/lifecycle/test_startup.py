@@ -1,8 +1,10 @@
 """Which node `paxoskv serve` runs, given the shared cluster.toml, `--node` and a data directory."""
 
+import tarfile
 from types import SimpleNamespace
 
 import pytest
+from harness.manual import REPOSITORY
 from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
@@ -210,7 +212,7 @@ def test_no_tls_forgets_the_saved_certificates_but_does_not_overrule_the_file(da
 def test_a_directory_that_has_run_with_tls_gives_it_up_only_when_told_to(data, given, node):
     fill(data, node, "kv-2", file_id=3)
     assert tls_dir(data, 3, **given) == "/certs"
-    with pytest.raises(ConfigurationError, match=r"has run with TLS.* /certs.* --no-tls$"):
+    with pytest.raises(ConfigurationError, match=r"has run with TLS.* /certs.* --no-tls \S+$"):
         tls_dir(data, 3)
     assert [tls_dir(data, 3, no_tls=True), tls_dir(data, 3)] == ["", ""]
 
@@ -252,24 +254,29 @@ def test_a_directory_that_was_declared_insecure_keeps_starting(data):
 
 def test_a_protected_directory_needs_both_options_for_plain_text(data):
     assert protection_after(data, flags={"tls_dir": "/certs"}) == REQUIRED
-    with pytest.raises(ConfigurationError, match="--no-tls --insecure"):
+    with pytest.raises(ConfigurationError, match=r"--no-tls .* and --insecure"):
         protection_after(data)
     with pytest.raises(ConfigurationError, match="has run with TLS"):
         protection_after(data, insecure=True)
     assert protection_after(data, insecure=True, no_tls=True) == WAIVED
 
 
-@pytest.mark.parametrize("has_settings", [True, False])
-def test_a_directory_of_an_earlier_release_starts_as_before(data, has_settings):
+def test_a_directory_of_an_earlier_release_starts_as_before(data):
     fill(data, 3, "kv-2", file_id=3)
-    if not has_settings:
-        (data / node_files.SETTINGS).unlink()
     assert [protection_after(data) for _ in range(2)] == [UNSTATED] * 2
 
 
-def test_a_crash_before_the_settings_are_saved_does_not_open_a_new_node(data):
+def test_a_directory_of_the_release_that_saved_no_settings_starts_as_before(tmp_path):
+    with tarfile.open(REPOSITORY / "tests/compat/data/2b23b98/paxos-killed.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    assert protection_after(tmp_path / "node-3") == UNSTATED
+
+
+def test_a_directory_that_has_lost_its_settings_is_not_open(data):
     data.mkdir()
     (data / datafile.FILE).touch()
+    with pytest.raises(ConfigurationError, match="without TLS"):
+        protection_after(data)
     assert protection_after(data, flags={"tls_dir": "/certs"}) == REQUIRED
 
 
