@@ -36,7 +36,7 @@ def clear_reports(outputs: Mapping[str, Path | None], inputs: Iterable[str | Pat
             if _is_same_file(path, source):
                 raise click.UsageError(f"{option} {path} is also the input file; give another one")
     for option, path in existing.items():
-        if _is_report(path):
+        if _is_order(path) if option == "--linearization" else _is_page(path):
             try:
                 os.truncate(path, 0)
             except OSError as error:
@@ -49,12 +49,14 @@ def _is_same_file(path: Path, source: str | Path) -> bool:
     return False
 
 
-def _is_report(path: Path) -> bool:
+def _is_page(path: Path) -> bool:
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        return _PAGE_START.match(file.read(_PAGE_START_BYTES)) is not None
+    return False
+
+
+def _is_order(path: Path) -> bool:
     with contextlib.suppress(OSError, ValueError, RecursionError), path.open("rb") as file:
-        start = file.read(_PAGE_START_BYTES)
-        if not start.startswith(b"{"):
-            return _PAGE_START.match(start) is not None
-        file.seek(0)
         fields = json.loads(file.readline(_LINE_BYTES_MAX))
-        return {name.removesuffix("_base64") for name in fields} >= _ORDER_FIELDS
+        return isinstance(fields, dict) and {name.removesuffix("_base64") for name in fields} >= _ORDER_FIELDS
     return False

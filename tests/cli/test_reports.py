@@ -103,3 +103,10 @@ def test_a_demo_that_does_not_start_empties_the_earlier_report(monkeypatch):
     monkeypatch.setattr(launcher, "prepare", interrupt)
     assert run("demo --out .") != 0
     assert not Path("report.html").read_bytes()
+
+
+def test_an_output_of_the_other_kind_is_not_emptied():
+    assert run(f"check good.edn {OUTPUTS}") == 0
+    before = sizes()
+    assert run("check cut.edn --html order.jsonl --linearization report.html") == 2
+    assert sizes() == before

@@ -4,8 +4,11 @@ Any caller may release the object's acquisition, because one thread may acquire 
 the `release` in `try: acquire() ... finally: release()` also runs after a failed `acquire`, and must not free the lock
 of the caller that got it. Hence two rules:
 
-1. After a caller's attempt has failed, its next release ends only an acquisition of its own.
-2. A `with` block releases only its own caller's acquisition, and learns if another caller has released that.
+1. After a caller's attempt has failed, its next release ends only an acquisition of its own, and never that of a block.
+2. A `with` block releases only its own acquisition, and learns if another caller has released that.
+
+A task that a caller starts inherits its context, and so does `asyncio.to_thread`. Such a helper acts for the block in
+which it was started, and a helper that was started after a failed attempt tries again on the caller's behalf.
 
 The caller is whoever calls the method, not whoever runs the coroutine: `asyncio.wait_for` on Python 3.11, `shield` and
 `create_task` run it in another task. So the methods are plain functions that identify the caller and return a
@@ -39,6 +42,9 @@ class _Thread:
 # Unlike a thread-local variable, this tells greenlets apart even if threads are not patched, and it does not carry one
 # job's failure over to the next job that `asyncio.to_thread` gives to the same thread.
 _THREAD: Final[ContextVar[_Thread | None]] = ContextVar("paxoskv lock caller", default=None)
+# These are weak, because a context outlives the locks that it has used.
+_BLOCKS: Final["ContextVar[tuple[weakref.ref[Block], ...]]"] = ContextVar("paxoskv lock blocks", default=())
+_LAST_ATTEMPT: Final["ContextVar[weakref.ref[Attempt] | None]"] = ContextVar("paxoskv lock attempt", default=None)
 
 Caller = asyncio.Task[Any] | _Thread
 
@@ -69,10 +75,26 @@ class Attempt:
     def __init__(self, caller: Caller) -> None:
         self.caller = weakref.ref(caller)
         """Weak, so that a lock does not keep a finished task and its result alive."""
+        self.blocks = _BLOCKS.get()
+        """The blocks in which the caller is, or was started."""
+        previous = (last := _LAST_ATTEMPT.get()) and last()
+        self.follows: weakref.ref[Attempt] | None = previous.follows if previous and previous.is_by(caller) else last
+        """The last attempt of whoever started the caller."""
+        self.has_succeeded = False
         self.is_released = False
         """Whether a release has chosen this attempt."""
         self.is_released_by_other = False
         """Whether the first such release came from another caller."""
+
+    def is_by(self, caller: Caller) -> bool:
+        """Whether this caller has made the attempt."""
+        return self.caller() is caller
+
+    @property
+    def has_caller_ended(self) -> bool:
+        """Whether the caller was a helper that has ended, and has left the lock to whoever started it."""
+        caller = self.caller()
+        return caller is None or (isinstance(caller, asyncio.Task) and caller.done())
 
     def mark_released(self, is_by_other: bool = False) -> bool:
         """Record a release, and return whether it is the first."""
@@ -82,7 +104,7 @@ class Attempt:
         return True
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class Block:
     """An open `with` or `async with` block."""
 
@@ -99,58 +121,67 @@ class Callers:
     def __init__(self) -> None:
         self.latest: Attempt | None = None
         """The attempt that started the object's latest acquisition. A refused attempt starts none."""
-        self._failed: weakref.WeakSet[Caller] = weakref.WeakSet()
-        """The callers whose last attempt has not succeeded, and that have not released since."""
+        self._failed: weakref.WeakKeyDictionary[Caller, Attempt] = weakref.WeakKeyDictionary()
+        """Each caller's last attempt, if that has not succeeded and the caller has not released since."""
         self._blocks: list[Block] = []
         """There are several only if a caller enters a block after another block's lock has been released."""
 
     def begin_attempt(self) -> Attempt:
         """Record an attempt of the current caller."""
         attempt = Attempt(current_caller())
+        _LAST_ATTEMPT.set(weakref.ref(attempt))
         self.record_failure(attempt)
         return attempt
 
     def record_failure(self, attempt: Attempt) -> None:
         """Keep the caller's next release from ending another caller's acquisition."""
         if (caller := attempt.caller()) is not None:
-            self._failed.add(caller)
+            self._failed[caller] = attempt
 
     def record_success(self, attempt: Attempt) -> None:
         """Record that the attempt's caller has the lock."""
+        attempt.has_succeeded = True
         if (caller := attempt.caller()) is not None:
-            self._failed.discard(caller)
+            self._failed.pop(caller, None)
             for block in self._blocks_of(caller):
                 block.attempt = attempt
 
     def choose_release(self, caller: Caller, shown: str, is_in_use: bool) -> Attempt | None:
         """Return the attempt that this caller's release ends, if any. `shown` names the object in the log."""
-        attempt, has_failed = self.latest, caller in self._failed
-        self._failed.discard(caller)
+        attempt, failed = self.latest, self._failed.pop(caller, None)
         if attempt is None:
             return None
-        is_other = attempt.caller() is not caller
-        if has_failed and is_other:
+        blocks = [weakref.ref(block) for block in self._blocks.copy() if block.attempt is attempt]
+        is_own = attempt.is_by(caller) or (failed is not None and attempt.follows == weakref.ref(failed))
+        if failed is not None and (blocks or not is_own):
             if is_in_use:
                 log_mistake(
-                    f"{shown} was not released: this caller's own attempt has failed, and another caller is using the "
-                    "same object. Give each task or thread an object of its own"
+                    f"{shown} was not released: this caller's last attempt has failed, and the same object is in use "
+                    "elsewhere. Give each task or thread an object of its own"
                 )
             return None
-        attempt.mark_released(is_other)
+        is_inside = any([block in _BLOCKS.get() for block in blocks])
+        attempt.mark_released(is_by_other=not (is_own or is_inside or attempt.has_caller_ended))
         return attempt
 
     def enter_block(self, attempt: Attempt, task: asyncio.Task[Any] | None = None) -> None:
         """Open a block for a successful attempt."""
-        self._blocks.append(Block(attempt, task))
+        self._blocks.append(block := Block(attempt, task))
+        _BLOCKS.set((*[each for each in _BLOCKS.get() if each()], weakref.ref(block)))
 
     def exit_block(self) -> Block:
-        """Close the current caller's innermost block. A framework may end a block elsewhere; then close the newest."""
-        blocks = self._blocks_of(current_caller()) or self._blocks[-1:]
-        if not blocks:
+        """Close the current caller's innermost block. A framework may end a block elsewhere; then close the oldest."""
+        block = next(reversed(self._blocks_of(current_caller()) or self._blocks[:1]), None)
+        latest = self.latest
+        if block is None:
             # `ExitStack.push` exits a lock that was acquired without a block.
-            return Block(self.latest or Attempt(current_caller()), None)
-        self._blocks.remove(blocks[-1])
-        return blocks[-1]
+            return Block(latest or Attempt(current_caller()), None)
+        self._blocks.remove(block)
+        # The block may have released its lock, and have let a helper acquire it again.
+        is_from_helper = latest and weakref.ref(block) in latest.blocks and latest.has_caller_ended
+        if latest and is_from_helper and latest.has_succeeded and not block.attempt.is_released_by_other:
+            block.attempt = latest
+        return block
 
     def cancel_block(self) -> None:
         """Cancel the task that is in a block of the latest acquisition, unless that has been done."""
@@ -159,4 +190,4 @@ class Callers:
             block.is_cancelled = block.task.cancel()
 
     def _blocks_of(self, caller: Caller) -> list[Block]:
-        return [block for block in self._blocks.copy() if block.attempt.caller() is caller]
+        return [block for block in self._blocks.copy() if block.attempt.is_by(caller)]

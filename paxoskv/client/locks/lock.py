@@ -213,7 +213,8 @@ class Lock(AsyncOnly):
         closes. After that, the TTL frees the lock.
 
         Any task or thread may release the lock. But after a caller's `acquire()` has raised, its next `release()`
-        leaves another caller's lock or wait alone, so it is safe in a `finally` block.
+        leaves another caller's lock or wait alone. So it is safe in the `finally` block of the function that has called
+        `acquire()`, but not if only `acquire()` runs in a helper task or thread, as with `asyncio.to_thread`.
 
         Returns:
             Whether the lock was held until now. After an acquisition, `False` means that the lock was lost or had

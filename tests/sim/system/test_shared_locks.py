@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 from functools import partial
 from unittest.mock import AsyncMock, create_autospec
 
@@ -36,6 +37,13 @@ async def in_another_task(call):
     return await asyncio.create_task(main())
 
 
+async def in_unrelated_task(call):
+    async def main():
+        return await call()
+
+    return await asyncio.create_task(main(), context=contextvars.Context())
+
+
 async def is_taken(kv):
     await asyncio.sleep(0.1)
     return (await kv.get("l")).value is not None
@@ -64,7 +72,7 @@ async def fail_and_release(kv, kind="lock"):
                 await wait(acquire())
             if not is_refused:
                 await kv.delete("l")
-                await in_another_task(acquire)
+                await in_unrelated_task(acquire)
             assert not await asyncio.wait_for(release(), 10)
             assert await is_taken(kv), f"the holder lost its lock: {name}"
             await release()
@@ -111,7 +119,7 @@ async def release_own(kv):
         # A success makes up for an earlier failure, so this task may again release for another.
         await acquire()
         await in_another_task(release)
-        await in_another_task(acquire)
+        await in_unrelated_task(acquire)
         await release()
         assert not await is_taken(kv), "a deliberate release did nothing"
 
@@ -157,12 +165,71 @@ def test_a_block_may_release_its_own_lock_and_acquire_it_again():
     run(reacquire_in_a_block)
 
 
+async def use_helpers_in_a_block(kv):
+    async with kv.lock("l", DAY) as lock:
+        await in_another_task(lock.release)
+        await in_another_task(lock.acquire)
+    assert not await is_taken(kv), "the block kept its helper's acquisition"
+
+    async def outlive_the_block():
+        await lock.acquire()
+        await asyncio.sleep(1)
+        return await lock.release()
+
+    async with lock:
+        await lock.release()
+        worker = asyncio.create_task(outlive_the_block())
+        await asyncio.sleep(0.5)
+    assert await worker, "the block freed the lock of a running task"
+
+
+def test_a_blocks_helpers_may_release_its_lock_and_acquire_it_again():
+    run(use_helpers_in_a_block)
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+def test_a_caller_releases_what_a_task_has_acquired_that_it_started_after_its_failure(kind):
+    async def script(kv):
+        acquire, release = share(kv, kind)
+        await kv.put("l", "taken")
+        with pytest.raises(paxoskv.LockTimeout):
+            await acquire()
+        await kv.delete("l")
+        await in_another_task(acquire)
+        await release()
+        assert not await is_taken(kv)
+
+    run(script)
+
+
+async def fail_inside_a_block(kv):
+    async def use():
+        with contextlib.suppress(paxoskv.BadRequest):
+            try:
+                await lock.acquire()
+            finally:
+                await lock.release()
+
+    async with kv.lock("l", DAY) as lock:
+        await use()
+        await in_another_task(use)
+        assert lock.held, "the block lost its lock"
+    assert not await is_taken(kv)
+
+
+def test_a_failed_acquire_inside_a_block_does_not_free_the_blocks_lock():
+    run(fail_inside_a_block)
+
+
 def test_a_block_may_end_in_another_task_or_begin_without_entering():
     async def script(kv):
         lock, stack = kv.lock("l", DAY), contextlib.AsyncExitStack()
         await in_another_task(partial(stack.enter_async_context, lock))
         await stack.aclose()
         assert not await is_taken(kv)
+        await in_another_task(partial(stack.enter_async_context, lock))
+        assert await lock.release()
+        await stack.aclose()
         async with stack:
             await lock.acquire()
             stack.push_async_exit(lock)
@@ -179,12 +246,14 @@ def test_mocks_of_the_methods_can_be_awaited():
 @pytest.mark.parametrize(
     ("where", "old", "new", "script", "symptom"),
     [
-        ("choose_release", "has_failed and is_other", "False", fail_and_release, "assert not True"),
-        ("choose_release", "has_failed and is_other", "has_failed", release_own, "own release did nothing"),
-        ("choose_release", "self._failed.discard(caller)", "pass", fail_and_release, "deliberate release"),
-        ("record_success", "self._failed.discard(caller)", "pass", release_own, "deliberate release"),
-        ("choose_release", "mark_released(is_other)", "mark_released()", release_under_a_block, "went on"),
+        ("choose_release", "(blocks or not is_own)", "False", fail_and_release, "assert not True"),
+        ("choose_release", "(blocks or not is_own)", "True", release_own, "own release did nothing"),
+        ("choose_release", "(blocks or not is_own)", "not is_own", fail_inside_a_block, "lost its lock"),
+        ("choose_release", "_failed.pop(caller, None)", "_failed.get(caller)", fail_and_release, "deliberate release"),
+        ("record_success", "self._failed.pop(caller, None)", "pass", release_own, "deliberate release"),
+        ("choose_release", "is_by_other=not (", "is_by_other=False and (", release_under_a_block, "went on"),
         ("record_success", "block.attempt = attempt", "pass", reacquire_in_a_block, "second acquisition"),
+        ("exit_block", " and latest.has_caller_ended", "", use_helpers_in_a_block, "running task"),
     ],
 )
 def test_a_broken_rule_for_callers_is_caught(where, old, new, script, symptom):
