@@ -60,6 +60,7 @@ class Recovery:
 
     def restore_floor(self, blob: bytes | None) -> None:
         """Install the value that storage holds under `FLOOR_KEY`."""
+        assert self._floor_wanted, "only recovery loads the engine's own record"
         self._floor_wanted = False
         if blob is None:
             return

@@ -91,7 +91,7 @@ class RaftEngine:
         capacity = capacity or Capacity()
         self.context = Context(node, first_map, rng, timing or Timing(), flow or capacity.flow, capacity)
         self.log = Log()
-        self.records = Records(cache_bytes, stored)
+        self.records = Records(cache_bytes, stored, capacity)
         self.machine = StateMachine(node, incarnation, self.records, self.context.capacity.retention)
         self.journal = Journal(self.context)
         self.loads = Loads(self.records)

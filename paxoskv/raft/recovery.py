@@ -112,6 +112,7 @@ class Recovery:
 
     def restore_base(self, blob: bytes | None) -> None:
         """Restore the last checkpoint's metadata. `blob` is None if there was no checkpoint."""
+        assert self._base_wanted, "only recovery loads the engine's own record"
         self._base_wanted = False
         if blob is None:
             return

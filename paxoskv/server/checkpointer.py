@@ -12,6 +12,8 @@ from paxoskv.server.key_filter import KeyLister, save_filter
 from paxoskv.storage.contract import Storage
 
 _DEFAULTS: Final = Capacity()
+# How soon a start notices that its checkpoint is waiting for disk space.
+_FULL_CHECK_S: Final = 0.05
 
 
 def slice_limits(
@@ -19,8 +21,8 @@ def slice_limits(
 ) -> tuple[int, int]:
     """Return the maximum number of records and bytes in the next slice.
 
-    A journal at twice its target size, or an engine short of memory (`is_urgent`), means that checkpoints are falling
-    behind. Bounding memory and recovery time then matters more than commit latency.
+    A journal at twice its target size means that checkpoints are falling behind. Bounding memory and recovery time then
+    matters more than commit latency, as it does while the engine is short of memory or a start waits (`is_urgent`).
     """
     is_behind = is_urgent or journal_bytes > 2 * target_bytes
     return capacity.large_checkpoint_slice if is_behind else capacity.checkpoint_slice
@@ -41,6 +43,8 @@ class Checkpointer:
         self._engine = engine
         self._wake = wake
         self._committed = 0
+        self._is_starting = False
+        """Whether the start is waiting for the checkpoint. The driver must not run yet, and no commit competes."""
         self._waiting: list[asyncio.Event] = []
         """Callers of `checkpoint_now` whose checkpoint has not begun."""
 
@@ -55,6 +59,32 @@ class Checkpointer:
         self._waiting.append(done)
         self.start_if_needed()
         await done.wait()
+
+    async def remove_old_journal(self) -> None:
+        """Take a checkpoint between the replay and the driver's start. Raises StorageError.
+
+        Every replay of an earlier release's journal can lose a vote (see `storage.journal.origin`), so no new vote
+        should depend on one. A node must serve reads on a full disk, though, so there the checkpoint ends later.
+        """
+        context = self._context
+        context.log.info("removing the old journal", reason="an earlier release has written it")
+        self.running = self._is_starting = True
+        # Not `spawn`: until recovery has ended, nothing would end the node on an error, or cancel the task.
+        task = context.loop.create_task(self._checkpoint())
+        try:
+            while not task.done() and not self._storage.disk_full:
+                await asyncio.wait([task], timeout=_FULL_CHECK_S)
+        except asyncio.CancelledError:
+            task.cancel()
+            raise
+        self._is_starting = False
+        if task.done():
+            task.result()
+        else:
+            context.log.warning(
+                "old journal kept", reason="the disk is full", effect="it is removed once there is room"
+            )
+            context.adopt(task)
 
     def start_if_needed(self) -> None:
         """Start a checkpoint if the journal is too long, the engine needs memory or a caller is waiting."""
@@ -73,17 +103,24 @@ class Checkpointer:
         waiting, self._waiting = self._waiting, []
         boundary = storage.boundary()
         count = engine.begin_checkpoint(self._committed)
-        self.key_lister.start_if_needed()
+        if not self._is_starting:
+            self.key_lister.start_if_needed()
         for _ in iter(engine.order_checkpoint, False):
             await asyncio.sleep(0)
         await save_filter(context, storage, engine)
         while records := engine.checkpoint_slice(
-            *slice_limits(storage.journal_bytes, context.options.journal_bytes, engine.wants_checkpoint, capacity)
+            *slice_limits(
+                storage.journal_bytes,
+                context.options.journal_bytes,
+                self._is_starting or engine.wants_checkpoint,
+                capacity,
+            )
         ):
             self.stall.saving(len(records), context.now())
             await storage.write_records(records)
             engine.flushed([key for key, _ in records])
-            self._wake()  # The engine evicts clean records at the end of an iteration.
+            if not self._is_starting:
+                self._wake()  # The engine evicts clean records at the end of an iteration.
         if engine.may_trim:
             await storage.trim(boundary)
         self.running = False

@@ -93,7 +93,10 @@ class NodeContext:
 
     def spawn(self, coroutine: Any) -> asyncio.Task[None]:
         """Run a background task until the node stops. An exception in it terminates the node."""
-        task = self.loop.create_task(coroutine)
+        return self.adopt(self.loop.create_task(coroutine))
+
+    def adopt(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
+        """Treat a running task like one of `spawn`."""
         self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
         return task

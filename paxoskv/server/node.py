@@ -101,6 +101,8 @@ class Node:
     async def recover(self) -> int:
         """Replay the journal and return the number of rows. Raises StorageError if it is damaged."""
         rows = await replay_journal(self.context, self._storage, self.driver.engine)
+        if self._storage.has_old_journal:
+            await self.driver.checkpointer.remove_old_journal()
         self.peers.follow_map()
         return rows
 

@@ -24,7 +24,6 @@ async def warm_up(context: NodeContext, storage: Storage, engine: Persistence[An
     if cache.complete:
         return
     async for keys in storage.list_keys():
-        keys = [key for key in keys if key]  # The empty key is the engine's own row.
         # An eighth stays free, so that requests evict nothing meanwhile.
         while (has_room := cache.bytes < cache.cache_bytes * 7 // 8) and (keys := engine.keys_to_warm(keys)):
             evictions, batch_began = cache.evictions, context.now()

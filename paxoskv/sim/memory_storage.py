@@ -77,6 +77,8 @@ class MemoryDisk:
         """Committed, untrimmed rows, oldest first."""
         self.trimmed = 0
         """The number of rows trimmed so far."""
+        self.old_journal_end = 0
+        """The position from 1 of the last row that an earlier release has written."""
         self.records: dict[bytes, bytes] = {}
         self.key_filter = MemoryFilter()
         self.peers: dict[int, str] = {}
@@ -94,6 +96,10 @@ class MemoryDisk:
         self.has_stale_engine_row = False
         self.has_hidden_keys = False
         """These three stand for wrong totals, which no later write corrects."""
+
+    def age_journal(self) -> None:
+        """Make the journal count as written by an earlier release."""
+        self.old_journal_end = self.trimmed + len(self.journal)
 
     def lose_write(self, keys: Iterable[bytes]) -> None:
         """Give records their earlier contents, with valid checksums."""
@@ -258,7 +264,7 @@ class MemoryStorage:
 
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         await self._until(lambda: not self._stalled)
-        yield sorted(self._alive().records)
+        yield sorted(key for key in self._alive().records if key != totals.ENGINE_KEY)
 
     async def sample_keys(self, after: bytes, step: int, count: int) -> list[bytes]:
         await self._until(lambda: not self._stalled)
@@ -362,6 +368,11 @@ class MemoryStorage:
     async def remember(self, change: Callable[[Membership], Membership]) -> None:
         disk = await self._writable()
         self.membership = disk.membership = change(self.membership)
+
+    @property
+    def has_old_journal(self) -> bool:
+        disk = self._alive()
+        return disk.trimmed < disk.old_journal_end
 
     @property
     def changing_s(self) -> float:

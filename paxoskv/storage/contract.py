@@ -59,6 +59,11 @@ class Storage(Protocol):
         ...
 
     @property
+    def has_old_journal(self) -> bool:
+        """Whether the untrimmed journal has rows that a release up to 0.6.0 may have written."""
+        ...
+
+    @property
     def changing_s(self) -> float:
         """The age in seconds of the oldest write in flight, or of overdue work that holds up writes. Otherwise 0.0."""
         ...
@@ -91,7 +96,8 @@ class Storage(Protocol):
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         """Yield all keys that have a record, in sorted chunks. Keys added meanwhile may be missed.
 
-        Raises StorageError on corruption.
+        The empty key is never listed: its record is the engine's own, which only recovery may load. Raises
+        StorageError on corruption.
         """
         yield []
 

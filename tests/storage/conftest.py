@@ -81,6 +81,10 @@ class MemoryKit:
     async def crash(self, storage: Any) -> None:
         self.disk.crash()
 
+    async def run_earlier_release(self, storage: Any) -> None:
+        await storage.close()
+        self.disk.age_journal()
+
     async def fill(self, storage: Any, full: bool) -> None:
         storage.fill(full)
 
@@ -135,6 +139,11 @@ class SqliteKit:
         for name in ("paxoskv.db", "paxoskv.db-wal", "paxoskv.journal", "paxoskv.keys"):
             if (before / name).exists():
                 shutil.copyfile(before / name, self.folder / name)
+
+    async def run_earlier_release(self, storage: Any) -> None:
+        """Close the storage as if an earlier release had started on it. `tests/compat` runs a real one."""
+        await storage.queue.submit(lambda: storage.queue.write_meta({"incarnation": storage.incarnation + 1}))
+        await storage.close()
 
     async def fill(self, storage: Any, full: bool) -> None:
         [(pages,)] = await storage.queue.connection.run("PRAGMA page_count")

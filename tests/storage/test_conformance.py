@@ -105,6 +105,33 @@ async def test_the_commit_count_never_resets(kit: Any, record_callbacks: Any) ->
     assert (await kit.open()).boundary() == last
 
 
+async def test_a_journal_is_old_from_a_start_of_an_earlier_release_until_its_rows_are_trimmed(
+    kit: Any, record_callbacks: Any
+) -> None:
+    async def restart(storage: Storage) -> Storage:
+        """Commit a row, crash and open the disk again."""
+        callbacks = record_callbacks(storage)
+        storage.append(1, b"row")
+        await callbacks.until_committed(1)
+        await kit.crash(storage)
+        return await kit.open()
+
+    storage = await kit.open()
+    assert not storage.has_old_journal
+    await storage.reserve(5)
+    storage = await restart(await restart(storage))
+    assert not storage.has_old_journal
+
+    old_end = storage.boundary()
+    await kit.run_earlier_release(storage)
+    storage = await restart(await kit.open())
+    await storage.trim(old_end - 1)
+    assert storage.has_old_journal
+    await storage.trim(old_end)
+    assert not storage.has_old_journal
+    assert not (await restart(storage)).has_old_journal
+
+
 async def test_a_new_disk_joins_an_existing_cluster_once(kit: Any) -> None:
     newcomer = Identity("cluster-1", 4, "paxos", (1, 2, 4), file_epoch=2)
     storage = await kit.open(newcomer)
@@ -355,7 +382,7 @@ async def test_all_keys_are_listed_in_their_order(kit: Any) -> None:
     assert [key async for keys in storage.list_keys() for key in keys] == []
     records = [(b"\x00,:\xff%d" % n, b"v") for n in range(3000)]
     await storage.write_records(records)
-    await storage.write_records([(records[5][0], None), (b"long", bytes(40_000))])
+    await storage.write_records([(records[5][0], None), (b"long", bytes(40_000)), (b"", b"the engine's own")])
     expected = sorted({key for key, _ in records} - {records[5][0]} | {b"long"})
     assert [key async for keys in storage.list_keys() for key in keys] == expected
 

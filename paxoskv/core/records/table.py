@@ -9,11 +9,14 @@ stays whole, because choosing the part takes as long as the lookup itself.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
+from zlib import crc32
 
-SPLIT_ENTRIES = 40_000
-"""Splitting this many entries takes a few milliseconds."""
+from paxoskv.core.limits import Capacity
+
 _PARTS: Final = 256
+# Few enough for the keys of a simulation to share parts. A prime, since a CRC's seed would only rename 2**n parts.
+_SEEDED_PARTS: Final = 5
 
 ValueT = TypeVar("ValueT")
 
@@ -21,7 +24,9 @@ ValueT = TypeVar("ValueT")
 class RecordTable(Generic[ValueT]):
     """The operations of a `dict` that the engines use. Once the table is split, its order differs between processes."""
 
-    def __init__(self) -> None:
+    def __init__(self, split_entries: int, part_count: int = _PARTS) -> None:
+        self._split_entries = split_entries
+        self._part_count = part_count
         self._whole: dict[bytes, ValueT] | None = {}
         """All entries, until the table is split."""
         self._parts: list[dict[bytes, ValueT]] = []
@@ -66,8 +71,8 @@ class RecordTable(Generic[ValueT]):
         before = len(part)
         part[key] = value
         self._count += len(part) - before
-        if whole is not None and self._count > SPLIT_ENTRIES:
-            self._whole, self._parts = None, [{} for _ in range(_PARTS)]
+        if whole is not None and self._count > self._split_entries:
+            self._whole, self._parts = None, [{} for _ in range(self._part_count)]
             for each, held in whole.items():
                 self._part_of(each)[each] = held
 
@@ -98,3 +103,21 @@ class RecordTable(Generic[ValueT]):
 
     def __iter__(self) -> Iterator[bytes]:
         return iter([key for part in self._all_parts() for key in part])
+
+
+class _SeededTable(RecordTable[ValueT]):
+    """A table that is the same in every process. It is a subclass, so that a node's lookups need no further test."""
+
+    def __init__(self, split_entries: int, seed: int) -> None:
+        super().__init__(split_entries, _SEEDED_PARTS)
+        self._seed = seed
+
+    def _part_of(self, key: bytes) -> dict[bytes, ValueT]:
+        return self._parts[crc32(key, self._seed) % _SEEDED_PARTS]
+
+
+def new_table(capacity: Capacity) -> RecordTable[Any]:
+    """Return an empty table."""
+    if capacity.table_seed:
+        return _SeededTable(capacity.split_entries, capacity.table_seed)
+    return RecordTable(capacity.split_entries)

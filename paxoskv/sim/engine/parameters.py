@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from paxoskv.core.limits import Capacity, Retention
 from paxoskv.paxos.context import Timing
 from paxoskv.sim.engine.faults import Fault
-from paxoskv.sim.engine.limits import draw_capacity
+from paxoskv.sim.engine.limits import draw_capacity, draw_table
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +169,9 @@ class Configuration:
     @property
     def capacity(self) -> Capacity:
         """The resource limits of each node's engine."""
-        drawn = draw_capacity(self.new_rng("limits")) if self.tiny_limits else Capacity()
+        drawn = Capacity()
+        if self.tiny_limits:
+            drawn = draw_table(draw_capacity(self.new_rng("limits")), self.new_rng("table"))
         return replace(
             drawn,
             operations=self.in_flight,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
-from paxoskv.sim.engine.limits import draw_capacity
+from paxoskv.sim.engine.limits import draw_capacity, draw_table
 from paxoskv.sim.workload import DRAWN_MIXES
 
 # Relative frequencies. `faults.Nemesis` and `commands.Operator` have a method for each.
@@ -77,6 +77,8 @@ ROOMY: Final[dict[str, Any]] = {
     "disk_s": 0.001,
     "batch_s": 0.00002,
     "cache_bytes": 1 << 24,
+    "other_cache_bytes": 0,
+    "old_journals": 0.0,
     "journal_bytes": 1 << 24,
     "operations_max": 65_536,
     "capacity": Capacity(),
@@ -151,6 +153,10 @@ class Scenario:
     """The share of native clients that spread their keys by hash under either routing setting, as released ones do."""
     gateways: int = 0
     """If there are any, all Redis clients use them."""
+    other_cache_bytes: int = 0
+    """Unless 0, each new map gives a node's cache either this size or `cache_bytes`."""
+    old_journals: float = 0.0
+    """The share of starts that take their journal for an earlier release's, and so begin with a checkpoint."""
 
     @property
     def has_transactions(self) -> bool:
@@ -164,7 +170,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
     drawn_nodes = rng.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5))
     is_sharded = rng.random() < 0.6 and mode == "paxos" and (nodes or drawn_nodes) > 3
     duration_s = rng.choices(list(_DURATIONS_S), list(_DURATIONS_S.values()))[0]
-    capacity = draw_capacity(rng)
+    capacity = draw_table(draw_capacity(rng), random.Random(f"{seed} table"))
     scenario = Scenario(
         seed=seed,
         mode=mode,
@@ -194,6 +200,8 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         disk_s=rng.choice((0.0002, 0.001, 0.005)),
         batch_s=rng.choice((0.00002, 0.0002, 0.001)),
         forked=rng.random() < 0.5,
+        other_cache_bytes=random.Random(f"{seed} resizing").choice((0, 0, 2000, 20_000)),
+        old_journals=random.Random(f"{seed} old journals").choice((0.0, 0.0, 0.0, 0.7)),
     )
     return _add_routing(_leave_room_for_progress(scenario))
 
@@ -234,7 +242,10 @@ def economize(scenario: Scenario) -> Scenario:
     if rng.random() < _THRASHING_SHARE:
         return scenario
     return replace(
-        scenario, cache_bytes=max(scenario.cache_bytes, 20_000), journal_bytes=max(scenario.journal_bytes, 5000)
+        scenario,
+        cache_bytes=max(scenario.cache_bytes, 20_000),
+        other_cache_bytes=scenario.other_cache_bytes and 20_000,
+        journal_bytes=max(scenario.journal_bytes, 5000),
     )
 
 
@@ -309,6 +320,8 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
         ambush=0.0,
         cache_bytes=min(scenario.cache_bytes, 1000) if is_tiny else 1 << 28,
         journal_bytes=min(scenario.journal_bytes, 5000) if is_tiny else 1 << 25,
+        other_cache_bytes=0,
+        old_journals=0.0,
         operations_max=65_536,
         capacity=Capacity(anti_entropy=False, tombstones=1) if trial == "distant-replica" else Capacity(),
         page_rows=64,

@@ -26,6 +26,7 @@ from paxoskv.sim.system.simulation import simulate
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
     *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing", "gateways"),
+    *("other_cache_bytes", "old_journals"),
 )
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2

@@ -19,6 +19,7 @@ from paxoskv.storage.database import schema, seal, totals
 from paxoskv.storage.database.seal import Sealer
 from paxoskv.storage.database.write_queue import WriteQueue
 from paxoskv.storage.directory import datafile
+from paxoskv.storage.journal import origin
 
 STEP_BYTES = 2 << 20
 """An image is written and synced in pieces of this size, so that it delays journal commits no more than a slice."""
@@ -83,7 +84,7 @@ class FilterFile:
 
     async def reserve(self, incarnation: int) -> None:
         """Record a reserved incarnation and move the seal to it, atomically. Call it only from a queued step."""
-        rows: dict[str, int | str] = {"incarnation": incarnation, totals.KEPT_BY: incarnation}
+        rows: dict[str, int | str] = dict.fromkeys(("incarnation", totals.KEPT_BY, origin.KEPT_BY), incarnation)
         if self._is_sealed and self._sealer is not None:
             rows[schema.KEY_FILTER_SEAL] = self._sealer.seal(incarnation)
         await self._queue.write_meta(rows)

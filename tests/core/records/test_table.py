@@ -4,14 +4,13 @@ import random
 
 import pytest
 
-from paxoskv.core.records import table
-from paxoskv.core.records.table import RecordTable
+from paxoskv.core.limits import SPLIT_ENTRIES, Capacity
+from paxoskv.core.records.table import new_table
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_it_agrees_with_a_dict(seed, monkeypatch):
-    monkeypatch.setattr(table, "SPLIT_ENTRIES", 100)
-    rng, found, expected = random.Random(seed), RecordTable(), {}
+def test_it_agrees_with_a_dict(seed):
+    rng, found, expected = random.Random(seed), new_table(Capacity(split_entries=100, table_seed=seed)), {}
     for step in range(2000):
         key, *others = [b"%d" % rng.randrange(300) for _ in range(3)]
         assert (found.get(key), key in found, len(found)) == (expected.get(key), key in expected, len(expected))
@@ -30,7 +29,18 @@ def test_it_agrees_with_a_dict(seed, monkeypatch):
 
 
 def test_similar_keys_are_spread_over_all_parts():
-    found = RecordTable()
-    for number in range(table.SPLIT_ENTRIES + 1):
+    found = new_table(Capacity())
+    for number in range(SPLIT_ENTRIES + 1):
         found.add(b"users/%08d/name" % number, number)
-    assert max(map(len, found._parts)) < table.SPLIT_ENTRIES / 128
+    assert max(map(len, found._parts)) < SPLIT_ENTRIES / 128
+
+
+def test_the_order_of_a_seeded_table_depends_only_on_its_seed():
+    """Python's own hash would give another order in each process."""
+    orders = []
+    for seed in (1, 2):
+        found = new_table(Capacity(split_entries=1, table_seed=seed))
+        for key in b"abcdefgh":
+            found.add(bytes([key]), None)
+        orders.append(b"".join(found))
+    assert orders == [b"abhcegfd", b"abdfcegh"]

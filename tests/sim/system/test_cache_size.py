@@ -1,7 +1,9 @@
 """A node sizes its cache from its host's memory, and fills it after a start without ever caching a stale record."""
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from harness.rules import Rules
@@ -9,6 +11,7 @@ from harness.rules import Rules
 from paxoskv.server import config, warm_up
 from paxoskv.server.lifecycle.cache_size import AUTO_BYTES_MAX, choose_cache_bytes, count_on_host
 from paxoskv.server.modes import MODES
+from sim.system.changes import settled
 from sim.system.scripted import run
 from sim.system.test_lost_votes import both_modes
 
@@ -39,10 +42,15 @@ def test_auto_yields_to_a_given_size_and_the_default_does_not_grow():
     assert count_on_host("A:1", ["a:1", "a:2", "b:1", ""]) == 2
 
 
-async def restart_cold(stage, kv):
+async def store_keys(stage, kv):
     await kv.put_many(dict.fromkeys(KEYS, "old"))
     await checkpoint(stage.server(1).node)
-    await stage.restart(1)
+
+
+async def restart_cold(stage, kv):
+    await store_keys(stage, kv)
+    with mock.patch("paxoskv.server.lifecycle.run.warm_up", lambda *arguments: asyncio.sleep(0)):
+        await stage.restart(1)
     node = stage.server(1).node
     assert not node.driver.engine.cache.resident.keys() & set(KEYS)
     return node
@@ -62,11 +70,11 @@ def start_warming(node, storage):
 @pytest.mark.parametrize("cache_bytes", [20_000, GIB])
 def test_a_start_fills_the_cache_as_far_as_there_is_room(mode, cache_bytes):
     async def script(stage, kv):
-        node = await restart_cold(stage, kv)
-        cache = node.driver.engine.cache
-        cache.cache_bytes = cache_bytes
-        start_warming(node, node._storage)
+        await store_keys(stage, kv)
+        stage.world.scenario = replace(stage.world.scenario, cache_bytes=cache_bytes)
+        await stage.restart(1)
         await stage.until_logged(1, "cache warmed")
+        cache = stage.server(1).node.driver.engine.cache
         assert (cache.resident.keys() >= set(KEYS)) == (cache_bytes == GIB)
         assert {each.value for each in await kv.get_many(KEYS)} == {b"old"}
 
@@ -104,6 +112,17 @@ def test_a_page_is_dropped_if_its_records_may_have_changed_and_been_evicted_mean
         assert {each.value for each in await kv.get_many(KEYS)} == {b"new"}
 
     node = None
+    run(script, mode, nodes=1)
+
+
+@both_modes
+def test_a_simulated_node_keeps_its_drawn_cache_size_when_the_map_changes(mode):
+    async def script(stage, kv):
+        stage.cluster.add_joiner()
+        await settled(kv, 1, 2)
+        await asyncio.sleep(1)
+        assert stage.server(1).node.driver.engine.cache.cache_bytes == stage.world.scenario.cache_bytes
+
     run(script, mode, nodes=1)
 
 
