@@ -21,8 +21,8 @@ def slice_limits(
 ) -> tuple[int, int]:
     """Return the maximum number of records and bytes in the next slice.
 
-    A journal at twice its target size means that checkpoints are falling behind. Bounding memory and recovery time then
-    matters more than commit latency, as it does while the engine is short of memory or a start waits (`is_urgent`).
+    A journal at twice its target size, or an engine short of memory (`is_urgent`), means that checkpoints are falling
+    behind. Bounding memory and recovery time then matters more than commit latency.
     """
     is_behind = is_urgent or journal_bytes > 2 * target_bytes
     return capacity.large_checkpoint_slice if is_behind else capacity.checkpoint_slice
@@ -96,9 +96,17 @@ class Checkpointer:
             self.running = True
             self._context.spawn(self._checkpoint())
 
+    def _next_slice_limits(self) -> tuple[int, int]:
+        options = self._context.options
+        if self._is_starting:
+            # Many records shorten the start. Many bytes would only need a larger WAL, for which there may be no space.
+            return options.capacity.large_checkpoint_slice[0], options.capacity.checkpoint_slice[1]
+        return slice_limits(
+            self._storage.journal_bytes, options.journal_bytes, self._engine.wants_checkpoint, options.capacity
+        )
+
     async def _checkpoint(self) -> None:
         context, storage, engine = self._context, self._storage, self._engine
-        capacity = context.options.capacity
         started = context.now()
         waiting, self._waiting = self._waiting, []
         boundary = storage.boundary()
@@ -108,14 +116,7 @@ class Checkpointer:
         for _ in iter(engine.order_checkpoint, False):
             await asyncio.sleep(0)
         await save_filter(context, storage, engine)
-        while records := engine.checkpoint_slice(
-            *slice_limits(
-                storage.journal_bytes,
-                context.options.journal_bytes,
-                self._is_starting or engine.wants_checkpoint,
-                capacity,
-            )
-        ):
+        while records := engine.checkpoint_slice(*self._next_slice_limits()):
             self.stall.saving(len(records), context.now())
             await storage.write_records(records)
             engine.flushed([key for key, _ in records])

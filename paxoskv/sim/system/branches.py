@@ -55,6 +55,8 @@ GATEWAY_BRANCHES: Final = (
     "gateway pipeline in order",
     "redis pipeline on busy keys",
 )
+CACHE_BRANCHES: Final = ("cache warmed", "cache shrunk", "table split")
+"""A cache counts as shrunk only if it has to evict records for that."""
 _BOTH_MODES: Final = (
     *GATEWAY_BRANCHES,
     *TRIAL_BRANCHES,
@@ -64,9 +66,7 @@ _BOTH_MODES: Final = (
     "checkpoint",
     "evictions",
     "loads",
-    "cache warmed",
-    "cache shrunk",
-    "table split",
+    *CACHE_BRANCHES,
     "removing the old journal",
     "overloaded",
     "disk full",

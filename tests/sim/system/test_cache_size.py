@@ -49,7 +49,7 @@ async def store_keys(stage, kv):
 
 async def restart_cold(stage, kv):
     await store_keys(stage, kv)
-    with mock.patch("paxoskv.server.lifecycle.run.warm_up", lambda *arguments: asyncio.sleep(0)):
+    with mock.patch("paxoskv.server.lifecycle.run.warm_up"):
         await stage.restart(1)
     node = stage.server(1).node
     assert not node.driver.engine.cache.resident.keys() & set(KEYS)

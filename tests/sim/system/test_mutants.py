@@ -10,6 +10,7 @@ import itertools
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 
 import pytest
 from harness.mutants import MethodMutant, Mutant, planted
@@ -25,6 +26,7 @@ from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.view import View
 from paxoskv.paxos.records import Records
 from paxoskv.server.checkpointer import Checkpointer
+from paxoskv.server.warm_up import warm_up
 from paxoskv.sim.system.scenario import Scenario
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
@@ -52,6 +54,8 @@ FIRST_SEEDS = {
     "a read ignores the anchor's decision (X8)": 209,
     "a lease deletes unconditionally (E1)": 3,
     "a lease ignores the time (E4)": 334,
+    "warming caches stored keys as absent": 105,
+    "a shrinking cache evicts dirty records": 239,
 }
 """Where a search starts, if earlier seeds would take long to miss the mutant. It goes on if that seed misses too."""
 TRANSACTION_OPERATIONS = 20
@@ -101,6 +105,20 @@ def ends_without_a_coordinator(scenario):
     return any(fault.start_s + fault.duration_s > scenario.duration_s for fault in kills)
 
 
+def may_warm(scenario):
+    is_checkpointed = scenario.journal_bytes <= 500 or scenario.old_journals
+    return has(scenario, "kill-all") and is_checkpointed and scenario.cache_bytes >= 20_000 and scenario.duration_s <= 4
+
+
+async def warm_as_absent(context, storage, engine, wake):
+    def loaded(records, now):
+        engine.loaded(dict.fromkeys(records), now)
+
+    await warm_up(
+        context, storage, SimpleNamespace(cache=engine.cache, keys_to_warm=engine.keys_to_warm, loaded=loaded), wake
+    )
+
+
 def evict_noting_owners(self):
     vars(self).setdefault("was_owned", {}).update({key: record.owned for key, record in self.resident.items()})
     evict(self)
@@ -127,6 +145,10 @@ async def trim_first(self):
     await self._storage.trim(self._storage.boundary())
     await asyncio.sleep(0.5)
     await checkpoint(self)
+
+
+async def trim_only(self):
+    await self._storage.trim(self._storage.boundary())
 
 
 def write_unconditionally(self, response, read):
@@ -357,10 +379,51 @@ TRIAL_CASES = [
     )
     for mode in modes
 ]
+CACHE_CASES = [
+    Case(name, {where: new}, kinds, needs, mode)
+    for name, where, new, kinds, needs in (
+        (
+            "warming loads the engine's own row",
+            "sim.memory_storage:MemoryStorage.list_keys",
+            (" if key != totals.ENGINE_KEY", ""),
+            ("assertion",),
+            may_warm,
+        ),
+        (
+            "warming caches stored keys as absent",
+            "server.lifecycle.run:warm_up",
+            warm_as_absent,
+            SAFETY,
+            may_warm,
+        ),
+        (
+            "a shrinking cache evicts dirty records",
+            "server.lifecycle.cache_size:follow_members",
+            (
+                "node.driver.wake()",
+                "list(map(cache._clean, cache.dirty.values())), cache.dirty.clear(), node.driver.wake()",
+            ),
+            SAFETY,
+            lambda scenario: (
+                scenario.other_cache_bytes == 2000 < min(scenario.cache_bytes, scenario.journal_bytes)
+                and has(scenario, "route-spread", "join")
+            ),
+        ),
+        (
+            "splitting the table loses a record",
+            "core.records.table:RecordTable.add",
+            ("in whole.items()", "in list(whole.items())[1:]"),
+            (*SAFETY, "exception"),
+            lambda scenario: scenario.capacity.table_seed,
+        ),
+    )
+    for mode in BOTH
+]
 # For a fault that shows when a lost joiner counts in quorums from its admission on, as it does during an upgrade.
 UNSTAGED = {"core.cluster.map:ClusterMap.stage_move": lambda joint: joint}
 CASES = [
     *TRIAL_CASES,
+    *CACHE_CASES,
     Case(
         "a single node forgets a chosen move (M14)",
         {
@@ -395,6 +458,12 @@ CASES = [
         {"server.checkpointer:Checkpointer._checkpoint": trim_first},
         SAFETY,
         lambda scenario: has(scenario, "kill-all") and scenario.journal_bytes < 1000,
+    ),
+    Case(
+        "a start trims an old journal without a checkpoint (C4)",
+        {"server.checkpointer:Checkpointer.remove_old_journal": trim_only},
+        SAFETY,
+        lambda scenario: scenario.old_journals and has(scenario, "kill-all") and scenario.journal_bytes > 5000,
     ),
     Case(
         "a resend has no operation id",

@@ -13,7 +13,13 @@ from paxoskv.cli import main
 from paxoskv.core.errors import StorageError
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.engine import run
-from paxoskv.sim.system.branches import GATEWAY_BRANCHES, RARE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
+from paxoskv.sim.system.branches import (
+    CACHE_BRANCHES,
+    GATEWAY_BRANCHES,
+    RARE_BRANCHES,
+    TRANSACTION_BRANCHES,
+    TRIAL_BRANCHES,
+)
 from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.nodes import INJECTED_FAILURE
 from paxoskv.sim.system.scenario import TRANSACTION_OPERATIONS, TRIALS, Fault, draw
@@ -22,11 +28,13 @@ from paxoskv.sim.system.simulation import simulate
 
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SEEDS_MAX = 250
+CACHE_SEED = 55
+"""Where the search for a run with all of CACHE_BRANCHES starts."""
 # These seeds reach every rare branch between them. Trying them first saves time, and the search goes on if they do not.
 FIRST_SEEDS = {
-    ("paxos", "--no-transactions"): (40, 1, 60, 34, 7, 32, 9, 13, 20, 66, 2, 3, 18, 27, 29, 42, 57),
+    ("paxos", "--no-transactions"): (55, 42, 40, 1, 60, 34, 7, 32, 9, 13, 20, 66, 2, 3, 18, 27, 29, 57),
     ("paxos", "--transactions"): (338, 15, 4, 1, 12, 8, 18, 28),
-    ("raft", "--no-transactions"): (10, 13, 17, 1, 40, 51, 14, 20, 8, 65, 66),
+    ("raft", "--no-transactions"): (55, 42, 10, 13, 17, 1, 40, 51, 14, 20, 8, 65, 66),
     ("raft", "--transactions"): (7, 12, 14, 11, 18),
 }
 
@@ -100,6 +108,22 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
             break
     assert not unreached
     assert totals.undecided <= totals.runs // 20
+
+
+@both_modes
+def test_a_random_run_warms_shrinks_and_splits_caches_and_replays_under_any_hash_seed(mode, tmp_path):
+    def replay(seed, hash_seed):
+        command = f"simulate --system --no-transactions --mode {mode} --seeds {seed} --log {tmp_path / 'log'}"
+        environment = os.environ | {"PYTHONHASHSEED": hash_seed}
+        subprocess.run([sys.executable, "-m", "paxoskv", *command.split()], env=environment, check=True)
+        return (tmp_path / "log").read_text().splitlines()
+
+    simulations = SystemSimulations(mode, transactions=False)
+    scenarios = map(simulations.configuration, range(CACHE_SEED, CACHE_SEED + SEEDS_MAX))
+    reports = (simulate(each) for each in scenarios if each.other_cache_bytes and each.capacity.table_seed)
+    report = next(each for each in reports if all(each.marks[name] for name in CACHE_BRANCHES))
+    assert report.failure is None, report.seed
+    assert replay(report.seed, "1") == replay(report.seed, "2")
 
 
 @both_modes
