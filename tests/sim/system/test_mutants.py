@@ -55,7 +55,6 @@ FIRST_SEEDS = {
     "a lease deletes unconditionally (E1)": 3,
     "a lease ignores the time (E4)": 334,
     "warming caches stored keys as absent": 105,
-    "a shrinking cache evicts dirty records": 239,
 }
 """Where a search starts, if earlier seeds would take long to miss the mutant. It goes on if that seed misses too."""
 TRANSACTION_OPERATIONS = 20
