@@ -18,4 +18,5 @@ KEPT_BY: Final = "old_journal_end_kept_by"
 
 def find_old_end(meta: Mapping[str, Any], last_id: int) -> int:
     """Return the value of OLD_END for a start that finds these rows, and a journal that ends with `last_id`."""
-    return int(meta[OLD_END]) if meta.get(KEPT_BY) == meta["incarnation"] else last_id
+    # A salvage leaves out damaged rows, so either may be missing.
+    return int(meta.get(OLD_END, last_id)) if meta.get(KEPT_BY) == meta["incarnation"] else last_id
