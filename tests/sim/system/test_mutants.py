@@ -49,11 +49,11 @@ FIRST_SEEDS = {
     "a lost reply is a definite error": 621,
     "a transaction writes unconditionally": 33,
     "a read leaves a stray guard (X16)": 3077,
-    "a lock's holder ignores the time": 114,
+    "a lock's holder ignores the time": 181,
     "deleting a prefix ignores failures": 78,
-    "a read ignores the anchor's decision (X8)": 209,
+    "a read ignores the anchor's decision (X8)": 239,
     "a lease deletes unconditionally (E1)": 3,
-    "a lease ignores the time (E4)": 334,
+    "a lease ignores the time (E4)": 698,
     "warming caches stored keys as absent": 105,
 }
 """Where a search starts, if earlier seeds would take long to miss the mutant. It goes on if that seed misses too."""
