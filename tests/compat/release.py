@@ -29,8 +29,10 @@ FOURTH = "48a5a3c1"
 FIFTH = "88b8b88a"
 """Version 0.4.0."""
 SIXTH = "f28f7cd0"
-"""Version 0.5.0, the only one whose nodes can be peers of current ones."""
-COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
+"""Version 0.5.0, the oldest one whose nodes can be peers of current ones."""
+SEVENTH = "5e432809"
+"""Version 0.6.0."""
+COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH)
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")
 MODES = ("paxos", "raft")
@@ -41,6 +43,7 @@ SCENARIOS = {
     FOURTH: [*itertools.product(MODES, ("locked", "moving"))],
     FIFTH: [*itertools.product(MODES, ("locked", "moving"))],
     SIXTH: [*itertools.product(MODES, ("locked", "moving"))],
+    SEVENTH: [*itertools.product(MODES, ("locked", "moving"))],
 }
 """By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 

@@ -18,7 +18,7 @@ from harness.storage_life import NeverSynced
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SCENARIOS, SECOND, SIXTH, THIRD, command, unpack_data
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SCENARIOS, SECOND, SEVENTH, SIXTH, THIRD, command, unpack_data
 from paxoskv.backup.file import MAGIC
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
@@ -124,7 +124,7 @@ def test_released_data_keeps_its_values_versions_expiry_and_deletes(tmp_path, co
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH, SIXTH, SEVENTH])
 def test_released_transactions_that_left_locks_end_wholly_or_not_at_all(tmp_path, commit, mode):
     expected = unpack_data(mode, "locked", tmp_path, commit)
     cluster = cluster_on_free_ports(tmp_path)
@@ -166,6 +166,7 @@ def test_released_users_keep_their_passwords_and_rights(tmp_path, mode):
         *scenarios(FOURTH, "moving"),
         *scenarios(FIFTH, "moving"),
         *scenarios(SIXTH, "moving"),
+        *scenarios(SEVENTH, "moving"),
     ],
 )
 def test_a_released_change_of_members_completes_with_all_data(tmp_path, commit, mode, scenario):
@@ -198,6 +199,7 @@ def test_a_released_change_of_members_completes_with_all_data(tmp_path, commit, 
         *scenarios(FOURTH, "locked"),
         *scenarios(FIFTH, "locked"),
         *scenarios(SIXTH, "locked"),
+        *scenarios(SEVENTH, "locked"),
     ],
 )
 def test_a_released_backup_restores_with_higher_versions(tmp_path, commit, mode, scenario):

@@ -4,15 +4,13 @@ import pytest
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import MODES, SIXTH, unpack_data
+from compat.release import MODES, SEVENTH, SIXTH, unpack_data
 from compat.test_data import assert_contents, cluster_on_free_ports
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 REMOVING = "removing the old journal"
-PREVIOUS = "5e432809"
-"""Version 0.6.0."""
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -45,7 +43,7 @@ async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_p
         cluster.stop_all()
 
 
-@pytest.mark.parametrize(("commit", "mode"), [(SIXTH, "paxos"), (PREVIOUS, "paxos"), (PREVIOUS, "raft")])
+@pytest.mark.parametrize(("commit", "mode"), [(SIXTH, "paxos"), (SEVENTH, "paxos"), (SEVENTH, "raft")])
 def test_a_node_can_go_back_and_then_removes_what_that_release_has_journaled(release, mode, tmp_path):
     cluster = LocalCluster(prepare(tmp_path, 1, free_base_port(1), mode))
     current, earlier = cluster.start, lambda node: release.start_node(cluster, node)

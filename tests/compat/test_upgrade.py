@@ -12,7 +12,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SIXTH, THIRD, command
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SEVENTH, SIXTH, THIRD, command
 from paxoskv import check
 from paxoskv.core import features
 
@@ -56,7 +56,7 @@ def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, t
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH, SIXTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH])
 def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
     with running_cluster(tmp_path, mode=mode) as cluster:
         assert "storage.commits" in release.run(command("use_client", *cluster.endpoints)).split()
@@ -91,7 +91,7 @@ def assert_transactions_work(released_client, endpoints):
 @pytest.mark.parametrize(
     ("mode", "settings"), [("paxos", {}), ("raft", {}), ("paxos", SHARDED_SECURE)], ids=[*MODES, "sharded-secure"]
 )
-@pytest.mark.parametrize("commit", [SIXTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
 def test_a_rolling_upgrade_from_the_previous_release_causes_no_error(release, mode, settings, tmp_path, monkeypatch):
     def use_nodes(endpoints):
         for one, other in (endpoints[0], endpoints[-1]), (endpoints[-1], endpoints[0]):
@@ -136,7 +136,7 @@ def test_a_rolling_upgrade_from_the_previous_release_causes_no_error(release, mo
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SIXTH])
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
 def test_transactions_locks_and_watches_get_no_error_during_a_rolling_upgrade(release, mode, tmp_path):
     def wait_for_progress():
         released()
