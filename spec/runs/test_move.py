@@ -1,6 +1,7 @@
 """Runs of move.ivy.
 
 Placements and quorums are tuples of nodes. Versions are written as in test_register.py: 21 is step 1 of ballot 2.
+If the write has an id, its timestamp is 1.
 """
 
 from typing import NamedTuple
@@ -14,9 +15,9 @@ class Attempt(NamedTuple):
     is_take_over: bool = False
 
 
-def make_world(source, c=99, nodes=5):
+def make_world(source, c=99, nodes=5, has_id=False):
     types = {"node": range(1, nodes + 1), "quorum": [source], "placement": [source], "ballot": range(6)}
-    types |= {"version": [0, c], "attempt": [B1], "sync": [0]}
+    types |= {"version": [0, c], "attempt": [B1], "sync": [0], "time": [0, 1] if has_id else [0]}
     constants = {
         "member": lambda node, quorum: node in quorum,
         "lists": lambda placement, node: node in placement,
@@ -27,6 +28,7 @@ def make_world(source, c=99, nodes=5):
         "sender": lambda attempt: attempt.sender,
         "is_take_over": lambda attempt: attempt.is_take_over,
     }
+    constants |= {"origin": 1, "has_id": has_id, "stamp": 1}
     return World(types, {**constants, "c": c, "source": source, "top0_q": source})
 
 
@@ -34,6 +36,7 @@ B1, B2, B3, B4 = map(Attempt, range(1, 5))
 ONE, TWO, THREE, FIVE = (1,), (2,), (1, 2, 3), (1, 2, 3, 4, 5)
 KEEPS, DELETES = False, True
 COMPARES, SKIPS = True, False
+KEEPS_RESULT, REMOVES_RESULT = False, True
 runs = Runs("move.ivy", make_world)
 
 
@@ -50,7 +53,7 @@ def accept(run, nodes, version):
 
 
 def write(run, attempt, version, nodes, deletes=KEEPS):
-    run.change(attempt, version, deletes)
+    run.change(attempt, version, deletes, KEEPS_RESULT)
     accept(run, nodes, version)
 
 
@@ -59,11 +62,12 @@ def first_write(run, quorum, nodes=None):
     write(run, B1, 11, nodes or quorum)
 
 
-def take_over(run, ballot, sender, peer):
+def take_over(run, ballot, sender, peer, carries_write=False):
     attempt = Attempt(ballot, sender, is_take_over=True)
     run.reserve(sender, ballot)
-    run.send_take_over(attempt, 0)
+    run.send_take_over(attempt, 0, 0, carries_write)
     run.grant_take_over(peer, attempt, tuple(sorted((sender, peer))), 10 * ballot)
+    return attempt
 
 
 def read_pages(run, sources):
@@ -392,6 +396,275 @@ def test_staying_replicas_vote_between_their_own_page_and_the_promise_floor(run)
     superseded_step_is_read_and_then_overwritten(run, (1, 4), (3, 4))
 
 
+# Reads.
+
+
+def read(run, nodes):
+    run.begin_read()
+    for node in nodes:
+        run.answer_read(node)
+
+
+@runs.without("M4 a read has a majority of the old replicas", violates="fresh_absent", source=ONE, c=11)
+def test_a_read_asks_only_a_new_replica_that_has_not_synced(run):
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    run.begin_joint(TWO)
+    read(run, TWO)
+    run.return_absent(TWO, TWO)
+
+
+@runs.without("M3 a read's answers of an earlier epoch do not count", violates="fresh_absent", source=ONE, c=11)
+def test_an_answer_from_before_the_sync_completes_a_read_after_the_move(run):
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    run.begin_joint(TWO)
+    read(run, TWO)
+    sync(run, TWO, ONE)
+    run.finish_move(TWO)
+    run.return_absent(TWO, TWO)
+
+
+@runs.without("Q1 a read takes the highest version", violates="fresh_read", source=ONE, c=12)
+def test_a_read_prefers_the_new_replicas_version(run):
+    first_write(run, ONE)
+    write(run, B1, 12, ONE)
+    run.choose(ONE, ONE)
+    run.begin_joint(TWO)
+    sync(run, TWO, ONE)
+    read(run, (1, 2))
+    run.return_register(ONE, TWO, 11, ONE, TWO)
+
+
+@runs.without("Q2 a majority of the old replicas has the version", violates="one_history", source=ONE, c=11)
+def test_an_abort_loses_what_a_read_has_found_on_the_new_replicas(run):
+    run.begin_joint(TWO)
+    own(run, B1, ONE, TWO)
+    write(run, B1, 11, TWO)
+    read(run, (1, 2))
+    run.return_register(ONE, TWO, 11, TWO, TWO)
+    run.abort_move()
+
+
+@runs.without("Q2 a majority of the new replicas has the version", violates="one_history", source=ONE, c=11)
+def test_a_move_loses_what_a_read_has_found_on_the_old_replicas(run):
+    run.begin_joint(TWO)
+    sync(run, TWO, ONE)
+    own(run, B1, ONE, TWO)
+    write(run, B1, 11, ONE)
+    read(run, (1, 2))
+    run.return_register(ONE, TWO, 11, ONE, ONE)
+    run.finish_move(TWO)
+
+
+@runs.without("Q3 a read is above the floor", violates="fresh_read", source=THREE, c=12)
+def test_a_read_returns_the_deleted_value_of_a_replica_that_has_not_synced(run):
+    first_write(run, (1, 2), THREE)
+    write(run, B1, 12, (1, 2), DELETES)
+    move(run, THREE, sources=(1, 2), synced=(1, 2))
+    run.choose((1, 2), (1, 2))
+    read(run, (3,))
+    run.write_back(1)
+    run.accept(3, 12)
+    collect(run, THREE, 12)
+    run.answer_read(1)
+    run.return_register((1, 3), (1, 3), 11, (1, 3), (1, 3))
+
+
+# Nodes that are behind.
+
+
+def write_after_a_move_that_node_3_has_missed(run):
+    run.pick_old_epoch()
+    move(run, (4,), sources=(1, 2))
+    first_write(run, (4,))
+    run.choose((4,), (4,))
+
+
+@runs.without("M2 a node serves no epoch that it has left", violates="no_stale_quorum", source=THREE, c=11)
+def test_a_former_replica_helps_one_that_has_missed_the_move(run):
+    write_after_a_move_that_node_3_has_missed(run)
+    run.begin_in_old_epoch((2, 3), (2, 3))
+
+
+@runs.without("M4 a node that is behind needs its old replicas", violates="no_stale_quorum", source=ONE, c=11)
+def test_a_new_replica_that_has_missed_the_abort_answers_alone(run):
+    run.begin_joint(TWO)
+    run.pick_old_epoch()
+    run.abort_move()
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    run.begin_in_old_epoch(TWO, TWO)
+
+
+@runs.without("M4 a node that is behind needs its new replicas", violates="no_stale_quorum", source=ONE, c=11)
+def test_an_old_replica_that_has_missed_the_final_map_answers_alone(run):
+    run.begin_joint(TWO)
+    run.pick_old_epoch()
+    sync(run, TWO, ONE)
+    run.finish_move(TWO)
+    first_write(run, TWO)
+    run.choose(TWO, TWO)
+    run.begin_in_old_epoch(ONE, ONE)
+
+
+# At-most-once execution. The write's origin is node 1.
+
+
+def first_copy(run, attempt, quorum, deletes=KEEPS):
+    own(run, attempt, quorum)
+    run.forward(attempt.ballot)
+    run.execute_first_copy(attempt, 10 * attempt.ballot + 1, deletes)
+    accept(run, quorum, 10 * attempt.ballot + 1)
+
+
+def resend(run, attempt, quorum, deletes=KEEPS):
+    own(run, attempt, quorum)
+    run.resend()
+    run.execute_resend(attempt, 10 * attempt.ballot + 1, deletes)
+    accept(run, quorum, 10 * attempt.ballot + 1)
+
+
+def remove_result(run, deletes=KEEPS):
+    run.change(B1, 12, deletes, REMOVES_RESULT)
+    run.accept(1, 12)
+
+
+def executes_twice(label, before, after, between=None, has_id=True):
+    """Return a test in which node 1 executes one copy, which deletes the key, and node 2 another after a move."""
+
+    @runs.without(label, violates="at_most_once", source=ONE, has_id=has_id)
+    def test(run):
+        before(run, B1, ONE, DELETES)
+        if between is not None:
+            between(run)
+        move(run, TWO, sources=ONE)
+        after(run, Attempt(2, sender=2), TWO)
+
+    return test
+
+
+def collect_tombstone(run):
+    collect(run, ONE, 11)
+
+
+def evict_and_collect(run):
+    remove_result(run, DELETES)
+    collect(run, ONE, 12)
+
+
+test_a_retry_ignores_the_copied_lineage = executes_twice(
+    "B2 a write in the lineage is skipped", first_copy, first_copy, has_id=False
+)
+test_a_retry_ignores_the_horizon_of_a_copied_floor = executes_twice(
+    "B6 a write is above the horizon, or P7 applies", first_copy, first_copy, collect_tombstone, has_id=False
+)
+test_a_copied_floor_gives_no_horizon = executes_twice(
+    "F5 an absent key gets a horizon", first_copy, first_copy, collect_tombstone, has_id=False
+)
+test_a_resend_finds_no_result = executes_twice("R5 the result is stored in the same step", first_copy, resend)
+test_a_resend_ignores_the_copied_result = executes_twice(
+    "R3 a resend with a stored result is skipped", first_copy, resend
+)
+test_a_first_copy_ignores_the_copied_result = executes_twice(
+    "R3 a first copy with a stored result is skipped", resend, first_copy
+)
+test_a_resend_ignores_the_copied_watermark = executes_twice(
+    "R4 a resend is above its watermark", first_copy, resend, remove_result
+)
+test_a_first_copy_ignores_the_copied_watermark = executes_twice(
+    "R4 a first copy is above its watermark", resend, first_copy, remove_result
+)
+test_an_eviction_leaves_no_trace = executes_twice(
+    "R7 an eviction raises the watermark", first_copy, resend, remove_result
+)
+test_a_resends_eviction_leaves_no_trace = executes_twice(
+    "R7 a resend's eviction raises both", resend, first_copy, remove_result
+)
+test_a_drop_forgets_a_result = executes_twice(
+    "R10 the time floor covers the results", first_copy, resend, collect_tombstone
+)
+test_a_drop_forgets_a_watermark = executes_twice(
+    "R10 the time floor covers the watermark", first_copy, resend, evict_and_collect
+)
+test_a_sync_forgets_the_time_floor = executes_twice(
+    "R11 the time floor is copied", first_copy, resend, collect_tombstone
+)
+test_phase_1_ignores_the_copied_time_floor = executes_twice(
+    "R10 phase 1 reports the time floors", first_copy, resend, collect_tombstone
+)
+test_a_copied_time_floor_refuses_no_resend = executes_twice(
+    "R10 an absent key gets the watermark for resends", first_copy, resend, collect_tombstone
+)
+test_a_copied_time_floor_refuses_no_first_copy = executes_twice(
+    "R10 an absent key gets the watermark for first copies", resend, first_copy, collect_tombstone
+)
+
+
+@runs.without("R8 only a write with one copy is acknowledged", violates="at_most_once", source=ONE, has_id=True)
+def test_a_resend_reaches_the_new_replica_after_the_acknowledgement(run):
+    first_copy(run, B1, ONE)
+    run.resend()
+    run.acknowledge()
+    remove_result(run)
+    move(run, TWO, sources=ONE)
+    own(run, B2, TWO)
+    run.execute_resend(B2, 21, KEEPS)
+
+
+@runs.without("B6 a write never goes to a ballot below its first", violates="at_most_once", source=ONE)
+def test_a_write_is_retried_below_the_ballot_that_the_horizon_is_compared_with(run):
+    run.forward(2)
+    first_copy(run, B1, ONE, DELETES)
+    collect_tombstone(run)
+    move(run, TWO, sources=ONE)
+    first_copy(run, B2, TWO)
+
+
+def take_over_deletes_the_key(run):
+    attempt = take_over(run, 1, sender=1, peer=2, carries_write=True)
+    run.execute_first_copy(attempt, 11, DELETES)
+    accept(run, (1, 2), 11)
+
+
+@runs.without("P7 a change of map ends the exemption", violates="at_most_once", source=(1, 2))
+def test_the_new_replica_collects_a_write_that_its_origin_still_works_on(run):
+    take_over_deletes_the_key(run)
+    move(run, (3,), sources=(1, 2))
+    collect(run, (3,), 11)
+    first_copy(run, B2, (3,))
+
+
+@runs.without("P7 a busy record confirms nothing", violates="at_most_once", source=ONE)
+def test_a_new_replica_confirms_the_tombstone_of_its_own_unanswered_take_over(run):
+    move(run, (1, 2), sources=ONE)
+    take_over_deletes_the_key(run)
+    collect(run, (1, 2), 11)
+    first_copy(run, B2, (1, 2))
+
+
+def resend_in_a_take_over_after_node_3_has_missed_the_sync(run, sender, peer):
+    first_copy(run, B1, ONE, DELETES)
+    collect_tombstone(run)
+    move(run, (2, 3, 4), sources=ONE, synced=(2, 4))
+    attempt = Attempt(2, sender, is_take_over=True)
+    run.reserve(sender, 2)
+    run.send_take_over(attempt, 11, 0, False)
+    run.grant_take_over(peer, attempt, (2, 3), 20)
+    run.resend()
+    run.execute_resend(attempt, 21, KEEPS)
+
+
+@runs.without("P6 the request covers the sender's time floor", violates="at_most_once", source=ONE, has_id=True)
+def test_a_take_over_omits_the_time_floor_that_its_sender_has_copied(run):
+    resend_in_a_take_over_after_node_3_has_missed_the_sync(run, sender=2, peer=3)
+
+
+@runs.without("P6 the time floor is not above the request's", violates="at_most_once", source=ONE, has_id=True)
+def test_a_replica_that_has_not_synced_takes_the_key_over_without_the_time_floor(run):
+    resend_in_a_take_over_after_node_3_has_missed_the_sync(run, sender=3, peer=2)
+
+
 # With all rules in place.
 
 
@@ -442,7 +715,7 @@ def test_a_sync_copies_a_version_that_nobody_has_seen_chosen_and_skips_what_it_h
 @runs.reaches(source=ONE, c=21)
 def test_a_key_is_collected_moved_without_a_record_and_written_again(run):
     collected_key(run, is_chosen=True)
-    run.collect_other_key(1, 21)
+    run.collect_other_key(1, 21, 0)
     run.begin_joint(TWO)
     own(run, B3, ONE, TWO)
     run.abort_move()
@@ -469,7 +742,7 @@ def test_a_new_replica_skips_a_key_that_no_source_has_and_a_later_vote_is_disput
 @runs.reaches(source=ONE, c=11)
 def test_a_crash_keeps_a_copied_record_without_its_floor(run):
     first_write(run, ONE)
-    run.collect_other_key(1, 21)
+    run.collect_other_key(1, 21, 0)
     run.begin_joint(TWO)
     read_pages(run, ONE)
     run.install(2, 0, ONE, COMPARES, False)
@@ -477,6 +750,57 @@ def test_a_crash_keeps_a_copied_record_without_its_floor(run):
     run.raise_promise_floor(2, 1)
     install(run, TWO, ONE)
     run.finish_move(TWO)
+
+
+@runs.reaches(source=ONE, c=11)
+def test_a_read_spans_two_epochs_and_writes_back_to_the_new_replica(run):
+    first_write(run, ONE)
+    read(run, ONE)
+    run.begin_joint(TWO)
+    run.answer_read(1)
+    run.answer_read(2)
+    run.write_back(1)
+    run.accept(2, 11)
+    run.return_register(ONE, TWO, 11, ONE, TWO)
+    read(run, (1, 2))
+    run.return_register(ONE, TWO, 11, ONE, TWO)
+
+
+@runs.reaches(source=ONE, c=11)
+def test_a_read_finds_a_collected_key_absent_while_a_node_is_behind(run):
+    first_write(run, ONE)
+    run.choose(ONE, ONE)
+    write(run, B1, 12, ONE, DELETES)
+    collect(run, ONE, 12)
+    run.begin_joint(TWO)
+    run.pick_old_epoch()
+    run.abort_move()
+    run.begin_in_old_epoch(ONE, TWO)
+    read(run, ONE)
+    run.return_absent(ONE, ONE)
+
+
+@runs.reaches(source=ONE, has_id=True)
+def test_a_resend_overtakes_the_first_copy_in_a_joint_epoch_and_its_result_is_evicted(run):
+    run.pick_old_epoch()
+    run.begin_joint(TWO)
+    sync(run, TWO, ONE)
+    own(run, B1, ONE, TWO)
+    run.forward(1)
+    run.resend()
+    run.execute_resend(B1, 11, KEEPS)
+    remove_result(run)
+
+
+@runs.reaches(source=(1, 2), has_id=True)
+def test_a_take_over_that_a_move_interrupts_is_forwarded_and_acknowledged(run):
+    attempt = Attempt(1, is_take_over=True)
+    run.reserve(1, 1)
+    run.send_take_over(attempt, 0, 0, True)
+    move(run, (3,), sources=(1, 2))
+    first_copy(run, Attempt(2, sender=3), (3,))
+    run.give_up()
+    run.acknowledge()
 
 
 def test_every_property_is_violated_and_every_rule_has_a_counterexample_or_a_reason():
