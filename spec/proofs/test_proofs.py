@@ -29,7 +29,7 @@ def failures(output):
 
 
 # Each worker begins with two tests. This order gives the two long proofs to different workers.
-@pytest.mark.parametrize("model", MODELS[::2] + MODELS[1::2])
+@pytest.mark.parametrize("model", list(dict.fromkeys(["move.ivy", "attempts.ivy", "register.ivy", *MODELS])))
 def test_ivy_proves(model):
     output = ivy_check(SPEC / model)
     assert output.split()[-1:] == ["OK"], "\n".join(failures(output)) or output[-2000:]
@@ -50,6 +50,12 @@ def test_nothing_is_assumed_among_the_actions_or_in_the_proof(model):
     declarations = {"relation", "definition", "invariant"}
     assert set(re.findall(r"^\w+", proof, re.M)) <= declarations
     assert set(re.findall(r"^\w+", actions, re.M)) <= {*declarations, "export", "action"}
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_no_name_begins_with_old(model):
+    """Ivy silently reads `old_x` as the value that `x` had before the step."""
+    assert not re.findall(r"^[^#\n]*\bold_\w+", (SPEC / model).read_text(), re.M)
 
 
 @pytest.mark.parametrize("model", MODELS)
