@@ -1,7 +1,9 @@
 """The full check passes only intact files, and is asked only about marks that it can refute (V5)."""
 
+import asyncio
 import errno
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -137,6 +139,35 @@ async def test_the_check_counts_the_commits_that_the_node_had_made(sqlite_kit):
     assert recheck.check_from_disk(sqlite_kit.folder / datafile.FILE) == storage.boundary() == 2
 
 
+@pytest.mark.parametrize(
+    ("fault", "commits"), [(flip_bit, 2), (damage_journal, None), (delete_journal, None), (truncate, None)]
+)
+async def test_the_commits_of_damaged_files_are_counted_only_from_an_intact_journal(sqlite_kit, fault, commits):
+    await (await filled(sqlite_kit)).close()
+    fault(sqlite_kit)
+    assert recheck.count_commits(sqlite_kit.folder / datafile.FILE) == commits
+
+
+@pytest.mark.parametrize("name", [datafile.FILE, datafile.JOURNAL])
+async def test_checks_leave_marked_files_unchanged_and_a_copy_with_an_old_date_does_not(sqlite_kit, tmp_path, name):
+    await crash(sqlite_kit, await filled(sqlite_kit))
+    folder, path = sqlite_kit.folder, sqlite_kit.folder / datafile.FILE
+    shutil.copy2(folder / name, tmp_path / "copy")
+    lost_votes.mark(folder, f"{lost_votes.UNUSABLE}a test")
+    await asyncio.sleep(0.02)  # File times advance in ticks of up to 10 ms.
+    assert recheck.check_from_disk(path) == recheck.count_commits(path)
+    assert not recheck.has_changed_since_mark(path)
+    shutil.copy2(tmp_path / "copy", folder / name)
+    assert recheck.has_changed_since_mark(path)
+
+
+@pytest.mark.parametrize(("length", "commits"), [(10, 12345), (930, None)])
+def test_a_number_of_commits_that_is_cut_short_is_unknown(tmp_path, length, commits):
+    evidence = lost_votes.UNUSABLE.ljust(length + 53, "x")
+    lost_votes.mark(tmp_path, lost_votes.with_commits(evidence, 12345))
+    assert lost_votes.commits_of(lost_votes.read(tmp_path)) == commits
+
+
 async def test_a_block_that_only_the_cache_can_supply_fails_the_check(sqlite_kit, monkeypatch):
     def fail(*_):
         raise OSError(errno.ENODATA, "injected")
@@ -168,7 +199,7 @@ async def test_a_mark_is_final_unless_a_page_was_unreadable_or_malformed(sqlite_
     lost_votes.mark(sqlite_kit.folder, lost_votes.DAMAGE + errors.without_remedy(found.value))
     lost_votes.mark(sqlite_kit.folder, f"{lost_votes.UNUSABLE}a second process has found something")
     evidence = lost_votes.with_commits(lost_votes.read(sqlite_kit.folder), 7)
-    assert lost_votes.commits_of(evidence) == (0 if is_final else 7)
+    assert lost_votes.commits_of(evidence) == (None if is_final else 7)
     assert lost_votes.can_be_disproved(evidence) != is_final
     assert ("No node may run on it again" in str(lost_votes.explain(Path("data"), evidence))) == is_final
 

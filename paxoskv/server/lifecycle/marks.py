@@ -3,6 +3,9 @@
 A node cannot tell a bad sector from read errors that last for a few seconds, so it marks its directory for both. Shared
 storage could do that to all nodes at once. A start therefore checks a marked directory again, in full and from the
 disk. The node sent nothing after it set the mark, so with intact files this start is an ordinary restart after a crash.
+
+An older copy of the files is intact too, but lacks votes. The files must therefore reach the commit that the mark
+records. If it records none, they must be the very files that were marked.
 """
 
 from paxoskv.core.errors import StorageError
@@ -28,8 +31,12 @@ async def clear_if_disproved(directory: DataDirectory, log: Log) -> None:
             log.error("mark kept", reason=without_remedy(error))
             return
         # A disk that has lost all of its latest writes is consistent. The node saw a mixture with its cache as damage.
-        if commits < lost_votes.commits_of(evidence):
+        marked_commits = lost_votes.commits_of(evidence)
+        if marked_commits is not None and commits < marked_commits:
             log.error("mark kept", reason=f"the files end at commit {commits}")
+            return
+        if marked_commits is None and directory.has_changed_since_mark():
+            log.error("mark kept", reason="the files have changed since they were marked, and may be an older copy")
             return
         # A rejoin may have begun. Beside a ticket, a database without a mark would be set aside as unused.
         directory.delete(node_files.TICKET)

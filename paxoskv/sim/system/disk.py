@@ -70,6 +70,8 @@ class Drive:
         """Whether the contents have come from an image. Only such a drive, or a damaged one, may be marked."""
         self.is_damaged = False
         """Whether `damage_page` has changed the current database."""
+        self.has_changed_since_mark = False
+        """Whether an image has replaced the files since the last mark."""
         self._latencies_s = {channel: latency_s * rng.choice((0.3, 1, 1, 4)) for channel in CHANNELS}
 
     @property
@@ -121,7 +123,7 @@ class Drive:
         assert self.database.user is None
         self.files, self.database = copy.deepcopy(image)
         self.key_filter = cast(SimulatedFilter, self.database.key_filter)
-        self.is_restored = True
+        self.is_restored = self.has_changed_since_mark = True
 
     def _new_database(self) -> MemoryDisk:
         database = MemoryDisk(str(uuid.UUID(bytes=self.rng.randbytes(16), version=4)))
@@ -185,6 +187,7 @@ class SimulatedDirectory(DataDirectory):
     def mark_lost_votes(self, evidence: str) -> None:
         if self._loop.is_alive:
             self._drive.files[lost_votes.FILE] = Mark(evidence)
+            self._drive.has_changed_since_mark = False
 
     def read_lost_votes(self) -> str | None:
         mark = self.read(lost_votes.FILE, Mark)
@@ -197,6 +200,13 @@ class SimulatedDirectory(DataDirectory):
         database = self._drive.database
         database.verify(reads_rows=True)
         return database.trimmed + len(database.journal)
+
+    def count_commits(self) -> int | None:
+        database = self._drive.database
+        return None if database.bad_journal_row > database.trimmed else database.trimmed + len(database.journal)
+
+    def has_changed_since_mark(self) -> bool:
+        return self._drive.has_changed_since_mark
 
     def sync_parent(self) -> None:
         """Do nothing: a drive always has its directory."""

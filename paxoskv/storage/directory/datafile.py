@@ -170,15 +170,18 @@ def read_identity(path: Path) -> Identity:
     return Identity(meta["cluster"], meta["node"], meta["mode"], membership.nodes, membership.file_epoch)
 
 
-def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
+def read_journal(path: Path, meta: Mapping[str, Any], is_read_only: bool = False) -> Journal:
     """Scan and verify the journal of the database at `path`, creating it if the node has never run.
 
-    Raises StorageError without changing committed data.
+    With `is_read_only`, nothing is written, and no node may run on the result. Raises StorageError without changing
+    committed data.
     """
     journal_path = path.with_name(JOURNAL)
     try:
         length, salt = meta["journal_bytes"], journal.salt_of(meta["uuid"])
         if not meta["incarnation"]:
+            if is_read_only:
+                return Journal(salt, 0, journal.EXTENTS)
             # An interrupted first start may have left a partial file, which holds no rows.
             descriptor = os.open(journal_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
             try:
@@ -198,7 +201,7 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
             # A journal that ends early may be the wrong file, which the operator can exchange.
             raise refusal(journal_path, f"is damaged ({damage})")
         # The node will act on the newest record, which the previous process may not have synced.
-        if found.newest is not None:
+        if found.newest is not None and not is_read_only:
             journal.rewrite_record(journal_path, found.newest)
     except FileNotFoundError:
         raise refusal(journal_path, "is missing, so recent commits are lost") from None

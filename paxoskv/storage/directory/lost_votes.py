@@ -23,10 +23,9 @@ DAMAGE: Final = "damage was found: "
 UNUSABLE: Final = DAMAGE + "a start has refused its files: "
 """Begins the evidence with which `--rejoin` marks a directory that is `Unusable`, so that it can be replaced."""
 _AFTER: Final = ", after commit "
+_COMMITS: Final = re.compile(rf"{_AFTER}(\d+)\Z")
 # A key that a finding quotes always follows a quotation mark, and so cannot pass for the file's name.
-_DATABASE_FINDING: Final = re.compile(
-    rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)(?:{_AFTER}(\d+))?\Z"""
-)
+_DATABASE_FINDING: Final = re.compile(rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)(?:{_AFTER}\d+)?\Z""")
 # The last one is how release 0.5.0 begins the finding about metadata.
 _FINAL_FINDINGS: Final = (totals.MISMATCH, DISK_DIFFERS, METADATA_DIFFERS, "its metadata entry")
 _FILE_MODE: Final = 0o600
@@ -41,7 +40,7 @@ _REMEDY: Final = (
 _FINAL: Final = "No node may run on it again. Check the disk."
 _RECHECKED: Final = (
     "Check the disk. If it had read errors that have ended, start the node again: each start checks the files in full, "
-    "and removes the mark if they are intact."
+    "and removes the mark if they are intact and up to date."
 )
 _DAMAGE_REMEDY: Final = (
     "While the mark stays and a majority of every key's replicas is intact, replace this node: start it with "
@@ -68,15 +67,16 @@ def can_be_disproved(evidence: str | None) -> bool:
     return evidence.startswith(UNUSABLE) or (found is not None and not found[1].startswith(_FINAL_FINDINGS))
 
 
-def with_commits(evidence: str, commits: int) -> str:
-    """Add to a running node's evidence how many commits it had made, if a later check will need that."""
-    return f"{evidence}{_AFTER}{commits}" if can_be_disproved(evidence) else evidence
+def with_commits(evidence: str, commits: int | None) -> str:
+    """Add to the evidence how many commits the node had made, if that is known and a later check will need it."""
+    return f"{evidence}{_AFTER}{commits}" if commits is not None and can_be_disproved(evidence) else evidence
 
 
-def commits_of(evidence: str) -> int:
-    """Return the commits that the files must hold in order to disprove a mark. Release 0.5.0 did not record them."""
-    found = _DATABASE_FINDING.match(evidence)
-    return int(found[2] or 0) if found else 0
+def commits_of(evidence: str) -> int | None:
+    """Return the commits that the files must hold in order to disprove a mark, or None if it does not record them."""
+    found = _COMMITS.search(evidence)
+    # `read` may have cut the number short.
+    return int(found[1]) if found and len(evidence.encode()) < _EVIDENCE_BYTES_MAX else None
 
 
 def mark(directory: Path, evidence: str) -> None:

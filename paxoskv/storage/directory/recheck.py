@@ -1,12 +1,14 @@
 """The full check of a marked directory, which can show that its files are intact after all (protocol.md, V5)."""
 
 import contextlib
+import sys
 from pathlib import Path
 
+from paxoskv.core.errors import StorageError
 from paxoskv.storage import fsync
 from paxoskv.storage.database.disk_reader import CHUNK_BYTES, DiskReader
 from paxoskv.storage.database.totals import Totals
-from paxoskv.storage.directory import datafile, integrity, walfile
+from paxoskv.storage.directory import datafile, integrity, lost_votes, walfile
 from paxoskv.storage.errors import refusal, refusal_of_error
 
 
@@ -28,7 +30,36 @@ def check_from_disk(path: Path) -> int:
     totals = Totals.from_metadata(meta)
     if totals is None or totals.crcs is None:
         raise refusal(path, "has no totals of its records, so a lost write would not show")
-    return datafile.read_journal(path, meta).last_id
+    return datafile.read_journal(path, meta, is_read_only=True).last_id
+
+
+def count_commits(path: Path) -> int | None:
+    """Return the last commit in the journal of a database that may be damaged, or None if that is in doubt.
+
+    The last readable record of a damaged journal is only a lower bound, which an older copy could reach. The caller
+    holds the lock.
+    """
+    try:
+        integrity.read_header_format(path)
+        with walfile.keeping_index(path) as index:
+            meta = integrity.check_content(path, sys.maxsize, None, index)  # At this size, no record is read.
+        return datafile.read_journal(path, meta, is_read_only=True).last_id
+    except (StorageError, OSError):
+        return None
+
+
+def has_changed_since_mark(path: Path) -> bool:
+    """Whether the database or its journal has been written or replaced since the directory was marked.
+
+    Checksums cannot tell, because a mark is set when the files cannot be read. The inode's change time needs no read,
+    and unlike the modification time, no copying tool can set it. The WAL's is of no use: SQLite changes its owner on
+    each open by root.
+    """
+    try:
+        marked_ns = path.with_name(lost_votes.FILE).stat().st_mtime_ns
+        return any([each.stat().st_ctime_ns > marked_ns for each in (path, path.with_name(datafile.JOURNAL))])
+    except OSError:
+        return True
 
 
 def _compare_with_cache(path: Path) -> None:

@@ -21,6 +21,7 @@ from sim.system.scripted import run
 from sim.system.test_lost_votes import KEYS, both_modes, marked, read, restore, take_images, until_only_marked, write
 
 rules = Rules()
+CLEAR = "server.lifecycle.marks:clear_if_disproved"
 
 
 async def damage(stage, kind, *nodes):
@@ -188,6 +189,49 @@ def test_a_mark_stays_if_the_intact_files_lack_the_latest_commits():
         server.start()
         await asyncio.sleep(2)
         assert (marked(stage), server.is_running) == ([3], False)
+
+    run(script)
+
+
+async def mark_at_start(stage, monkeypatch, is_commit_known):
+    """Let a start find node 3 damaged, while no peer runs that could tell an older copy from the latest."""
+    await damage(stage, disk.FLIPPED_BIT, 3)
+    server = stage.server(3)
+    server.kill()
+    server.drive.database.is_large = False
+    await stage.stop(1, 2)
+    if not is_commit_known:  # As in the marks that release 0.6.0 has set at a start.
+        monkeypatch.setattr(disk.SimulatedDirectory, "count_commits", lambda _: None)
+    server.start()
+    await stage.until(lambda: marked(stage) == [3] and not server.is_running)
+    return server
+
+
+@both_modes
+@pytest.mark.parametrize("is_commit_known", [True, False])
+@rules.catches("V5", "any files will do", CLEAR, "directory.has_changed_since_mark()", "False", "paxos", False)
+def test_older_files_do_not_clear_the_mark_of_a_start(mode, is_commit_known):
+    async def script(stage, _):
+        earlier = stage.server(3).drive.take_image()
+        server = await mark_at_start(stage, patch, is_commit_known)
+        server.drive.restore(earlier._replace(files=server.drive.files))
+        server.start()
+        await asyncio.sleep(2)
+        assert (marked(stage), server.is_running) == ([3], False)
+
+    with pytest.MonkeyPatch.context() as patch:
+        run(script, mode)
+
+
+@pytest.mark.parametrize(("is_commit_known", "is_copied"), [(True, True), (False, False)])
+def test_the_latest_files_clear_the_mark_of_a_start(is_commit_known, is_copied, monkeypatch):
+    async def script(stage, _):
+        server = await mark_at_start(stage, monkeypatch, is_commit_known)
+        end_read_errors(stage, 3)
+        if is_copied:
+            server.drive.restore(server.drive.take_image())
+        await stage.start(1, 3)
+        assert (marked(stage), await read(stage, 3)) == ([], {b"v"})
 
     run(script)
 
