@@ -27,6 +27,9 @@ hypothesis.settings.load_profile("seeded")
 # Many containers set PYTHONDONTWRITEBYTECODE. Every worker of every run would then spend 20 s rewriting assertions.
 sys.dont_write_bytecode = False
 
+# Nodes that a test starts by hand skip the founder's wait too, and the fork server has the launcher's environment.
+os.environ["PAXOSKV_FOUND_AT_ONCE"] = "1"
+
 # Background jobs (`make test &`) ignore SIGINT. Child processes would inherit that and fail the Ctrl-C tests.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

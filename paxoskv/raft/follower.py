@@ -98,6 +98,8 @@ class Follower:
         """(journal sequence, peer, reply) for snapshot replies waiting for the disk."""
         self._newest_snapshot = (0, 0)
         """(term, number) of the newest snapshot from which a chunk has arrived."""
+        self.may_copy = True
+        """Whether this node follows a leader while it is joining. False on a new founder."""
         self.copied_keys = 0
         """Records received in snapshots."""
         self.counters = dict.fromkeys(
@@ -108,6 +110,11 @@ class Follower:
     def verified(self) -> int:
         """Highest index known to match the current leader's log."""
         return self._verified
+
+    @property
+    def _ignores_leader(self) -> bool:
+        """An acknowledgement is a vote: it commits an entry, perhaps of a term that a lost disk has ended (N8)."""
+        return self._election.joining and not self.may_copy
 
     def leader_changed(self) -> None:
         """Discard all knowledge of the previous leader's log."""
@@ -124,6 +131,8 @@ class Follower:
 
     def on_append(self, sender: int, message: Append) -> None:
         """Handle AppendEntries (figure 3.1)."""
+        if self._ignores_leader:
+            return
         log = self._log
         previous = message.previous_index
         if message.term < self._election.term:
@@ -169,7 +178,7 @@ class Follower:
 
     def on_chunk(self, sender: int, message: Chunk) -> None:
         """Store a snapshot chunk, and acknowledge it once it is durable."""
-        if message.term < self._election.term:
+        if message.term < self._election.term or self._ignores_leader:
             return
         self._election.record_contact(sender)
         # A delayed chunk of an older snapshot could overwrite newer records.
@@ -205,7 +214,7 @@ class Follower:
 
     def on_install(self, sender: int, message: Install) -> None:
         """Complete a snapshot whose chunks have all been stored."""
-        if message.term < self._election.term:
+        if message.term < self._election.term or self._ignores_leader:
             return
         self._election.record_contact(sender)
         machine = self._machine

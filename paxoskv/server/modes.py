@@ -50,7 +50,7 @@ def _seeded_rng() -> random.Random:
 
 
 def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> ClusterEngine[Any]:
-    return PaxosEngine(
+    engine = PaxosEngine(
         number,
         storage.incarnation,
         first_map(config, storage.membership),
@@ -62,11 +62,13 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
         sweeps=True,
         joining=storage.membership.joining,
     )
+    engine.bootstrap.may_copy = storage.membership.joins_by_copy
+    return engine
 
 
 def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage) -> ClusterEngine[Any]:
     options.check_against(config)
-    return RaftEngine(
+    engine = RaftEngine(
         number,
         storage.incarnation,
         first_map(config, storage.membership),
@@ -80,6 +82,8 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
         sweeps=True,
         joining=storage.membership.joining,
     )
+    engine.follower.may_copy = storage.membership.joins_by_copy
+    return engine
 
 
 MODES: Final[Mapping[str, Mode]] = {

@@ -24,6 +24,7 @@ WRONG_CERTIFICATE: Final = "wrong-certificate"
 OLD_RELEASE: Final = "old-release"
 REMOVED: Final = "removed"
 NOT_ADMITTED: Final = "not-admitted"
+SECOND_CLUSTER: Final = "second-cluster"
 # Kinds that name none, because either side may be the wrong one.
 OTHER_CLUSTER: Final = "other-cluster"
 OTHER_SETTINGS: Final = "other-settings"

@@ -50,6 +50,10 @@ class Condition(Struct):
     """Its open client connections, and their limit."""
     waits_to_stop: bool = False
     """It has been told to stop, and serves until that is safe."""
+    awaited_founders: tuple[int, ...] | None = None
+    """If it is a founder that nobody has vouched for yet: the other founders that it has not met."""
+    foreign_members: tuple[int, ...] = ()
+    """The nodes of another cluster with the same name that dial it as their peer (`server.peers.second_cluster`)."""
 
 
 class Vitals(Condition):

@@ -52,6 +52,8 @@ class Membership:
     """The encoded map that the engine starts from, once pinned."""
     disk: str = ""
     """The name under which `serve --join` registered this data directory, before it had a storage UUID."""
+    joins_by_copy: bool = False
+    """An earlier release has created the directory, so it may end `joining` by copying its peers' data (N3 to N5)."""
 
     @property
     def pinned(self) -> bool:
@@ -74,6 +76,7 @@ class Membership:
             bool(metadata["joining"]),
             bytes.fromhex(metadata.get("first_map", "")),
             metadata.get("disk", ""),
+            bool(metadata.get("joins_by_copy", 1)),
         )
 
     def to_metadata(self) -> dict[str, int | str]:
@@ -84,6 +87,7 @@ class Membership:
             "voters": named(self.voters),
             "founding": int(self.founding),
             "joining": int(self.joining),
+            "joins_by_copy": int(self.joins_by_copy),
             **({"first_map": self.first_map.hex(), "disk": self.disk} if self.pinned else {}),
         }
 

@@ -1,7 +1,8 @@
 """Bootstrap: how a node with a new disk becomes a voter without a move (protocol.md section 7).
 
-It applies only to a node that is in the node list of a fully replicated cluster at map epoch 0: one that an earlier
-release added, or a founder that no peer vouches for. All other joins are moves.
+It applies only to a data directory that an earlier release has left `joining`, in the node list of a fully replicated
+cluster at map epoch 0. A new founder copies nothing, and so accepts nothing until it votes (N8). All other joins are
+moves.
 
 The node may replace a lost disk whose votes others have counted. It pages through the key space on a quorum of voters
 and handles each page as follows:
@@ -60,6 +61,8 @@ class Bootstrap(Component):
         """`deliver` passes a merged page to `install` once its records are in memory, or drops it under backpressure.
         `propose` runs a get through the proposer."""
         self.counters = {"copied_keys": 0, "disputed_keys": 0}
+        self.may_copy = True
+        """False on a new founder."""
         self._context = context
         self._acceptor = acceptor
         self._page_requests = requests
@@ -108,7 +111,7 @@ class Bootstrap(Component):
     def tick(self) -> None:
         """Start copying, or retry the step that has timed out."""
         context = self._context
-        if not context.joining or context.epoch or len(context.placement.groups) > 1:
+        if not (context.joining and self.may_copy) or context.epoch or len(context.placement.groups) > 1:
             return
         if self._retry_at <= context.now:
             self._retry_at = context.now + _RETRY_S

@@ -1,26 +1,23 @@
 """Refuses to upgrade a node while its peers run a release that is too old (docs/guides/upgrade.md).
 
 The handshake refuses such peers in any case, but only after the node has opened, and perhaps migrated, its database.
-Before its first start on the directory of an earlier release, a node therefore listens on its peer port. Running peers
-keep dialing it, and their handshakes show their releases. The node sends nothing, so they only see that it is still
-down. If nobody dials, the node assumes that all nodes were stopped for the upgrade, which works from any release.
+Before its first start on the directory of an earlier release, a node therefore listens for its peers' `handshakes`,
+which show their releases. If nobody dials, the node assumes that all nodes were stopped for the upgrade, which works
+from any release.
 """
 
 import asyncio
-import contextlib
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from paxoskv.core import features
-from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
-from paxoskv.server.auth.tls import NodeTls
+from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server.config import ClusterConfig
 from paxoskv.server.lifecycle import node_files
-from paxoskv.server.lifecycle.listening import listen
+from paxoskv.server.lifecycle.handshakes import collect_handshakes
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.directory import datafile
 from paxoskv.wire import peer
-from paxoskv.wire.checksums import FirstFrame
 
 # Every release dials at least every 2 s, as long as its connections are refused and not ignored.
 _LISTEN_S: Final = 2.2
@@ -40,19 +37,10 @@ async def check_upgrade(startup: Startup, log: Log, stop_wanted: asyncio.Event) 
     except (ConfigurationError, StorageError):
         return  # The start meets the same problem before it opens the database, and reports or repairs it.
     own, handshakes = config.node(settings.node), _Handshakes(config)
-    tls = NodeTls(own.tls_dir, log)
-    try:
-        port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: _HelloReader(handshakes)), "peer")
-    except ConfigurationError:
-        with startup.directory.locked():  # If the old node still runs, this error names its process.
-            raise
-    ends = [asyncio.ensure_future(each.wait()) for each in (handshakes.are_recent, stop_wanted)]
-    try:
-        await asyncio.wait(ends, timeout=_LISTEN_S, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        port.close()
-        for each in ends:
-            each.cancel()
+    ends = (handshakes.are_recent, stop_wanted)
+    await collect_handshakes(
+        config, own.id, startup.directory, log, record=handshakes.record, seconds=_LISTEN_S, ends=ends
+    )
     if handshakes.refusal and not handshakes.are_recent.is_set() and not stop_wanted.is_set():
         raise StorageError(f"{handshakes.refusal}. {own.data} is unchanged, so the old release can still run on it")
 
@@ -77,23 +65,3 @@ class _Handshakes:
                     self.are_recent.set()
         except peer.TooOld as error:
             self.refusal = str(error)
-
-
-class _HelloReader(asyncio.Protocol):
-    """Reads one frame, and closes the connection."""
-
-    def __init__(self, handshakes: _Handshakes) -> None:
-        self._handshakes = handshakes
-        self._frame = FirstFrame(handshakes.config.limits.frame_bytes_max)
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        asyncio.get_running_loop().call_later(_LISTEN_S, transport.close)
-
-    def data_received(self, data: bytes) -> None:
-        with contextlib.suppress(ProtocolError):
-            fields, _ = self._frame.feed(data)
-            if not fields:
-                return
-            self._handshakes.record(fields)
-        self._transport.close()

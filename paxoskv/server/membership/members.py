@@ -184,7 +184,7 @@ class Members:
             raise Busy(f"another move is in progress; {remedy}")
         if self._storage.membership.joining or not self._cluster.has_stored_id or self._driver.draining:
             raise Busy(f"node {self._context.id} is starting or stopping")
-        # A node with a stored `joining` state can copy its data only at map epoch 0 (N3).
+        # A node with a stored `joining` state becomes a voter only at map epoch 0 (N3, N8).
         unproven = set(current.ids).intersection(staying) - self._peers.registry.voters - {self._context.id}
         if unproven and not current.epoch:
             raise Busy(f"node {min(unproven)} has not joined yet; start it, or remove it")

@@ -49,6 +49,11 @@ REFUSALS: Final = {
         "The node `is not a member yet`",
         "Start all new nodes of the edited cluster.toml, and run `paxoskv member apply`.",
     ),
+    peer_refusal.SECOND_CLUSTER: Advice(
+        "The node `belongs to a second cluster with the same name`, usually founded after it lost its disk",
+        'Two clusters may be accepting writes. Stop the nodes of one now; see "Two clusters with one name" '
+        f"({_TROUBLESHOOT}).",
+    ),
     peer_refusal.OTHER_CLUSTER: Advice(
         "The node has another cluster's name or id",
         "Start the node with this cluster's cluster.toml and with its own data directory.",
@@ -72,7 +77,7 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
             "replicas are intact: keep all data directories, and use `paxoskv salvage` "
             "(docs/guides/recover.md in the paxoskv source) or a backup."
         )
-    if _is_forming(view) and (down or not any([each.state == REFUSED for each in view.reports])):
+    if is_forming(view) and (down or not any([each.state == REFUSED for each in view.reports])):
         step = f"Start {name_nodes(down)}" if down else "Check the links between the nodes"
         return f"{step}. No node that answers has data. If this is a new cluster, all its nodes must connect once."
     if down:
@@ -82,7 +87,15 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
     return "All nodes that these keys need are running. Act on the findings below."
 
 
-def _is_forming(view: View) -> bool:
+def advise_waiting_founder(node: int, unmet: Collection[int]) -> str:
+    """Return the next step for a founder that no peer vouches for, although others vote. It has not met `unmet`."""
+    replace = f"stop node {node} and replace it (docs/guides/scale.md in the paxoskv source)."
+    if not unmet:
+        return f"If this lasts, {replace}"
+    return f"Start or reconnect {name_nodes(unmet)}. If that is impossible, {replace}"
+
+
+def is_forming(view: View) -> bool:
     """Whether nodes run, and none of them has ever voted."""
     running = [each for each in view.reports if each.is_running]
     is_new = all([each.state == JOINING and not each.is_voting_joiner for each in running])

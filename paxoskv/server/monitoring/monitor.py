@@ -15,6 +15,7 @@ from paxoskv.server.clients.port import Clients
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.monitoring.advice import advise_waiting_founder
 from paxoskv.server.monitoring.damage import DifferenceWatch, probe_disk
 from paxoskv.server.monitoring.findings import CPU_WINDOW_S, CRITICAL, DAY_S, check_expiry
 from paxoskv.server.monitoring.lag import LagTracker, PaxosLag, RaftLag
@@ -32,6 +33,8 @@ BEHIND: Final = "behind"
 _INTERVAL_S: Final = 0.5
 _DISK_TIMEOUT_S: Final = 1.0
 _FIRST_HANDSHAKES_S_MAX: Final = 2.0
+# How long a founder runs beside voters before it warns that none vouches for it. A link may take 2 s to connect.
+_UNVOUCHED_CHECKS: Final = 10
 # At least one second, which is how long engines wait before they reject operations.
 _NO_QUORUM_CHECKS: Final = 3
 # Fractions of an incarnation's operation numbers: when to reserve the next range, and when that must be durable.
@@ -74,6 +77,7 @@ class Monitor:
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
         self._logged_joining = False
+        self._unvouched_checks = 0
         self._no_quorum_checks = 0
         self._refused_values = 0
         self._reserved = self._reserving = 0
@@ -139,6 +143,8 @@ class Monitor:
         vitals.clients, vitals.clients_max = self._clients.count, self._clients.limit
         vitals.restore_unfinished = self._restore.unfinished is not None
         vitals.lacks_keys = self._context.cluster_map.move is None and not self._driver.engine.move_progress().synced
+        vitals.awaited_founders = self._peers.awaited_founders()
+        vitals.foreign_members = self._peers.second_cluster.dialers()
         links = self._peers.member_links()
         vitals.mtu_black_holes = tuple([node for node, link in links.items() if link.path.drops_large_packets])
         self._lag.update(is_disk_failing=self.disk_state() in (FULL, HANGS))
@@ -199,11 +205,21 @@ class Monitor:
     def _check_joining(self) -> None:
         if not self._logged_joining and not self._peers.refusal():
             self._logged_joining = True
+            end = "copied the data" if self._storage.membership.joins_by_copy else "one that knows its disk"
             self._log.info(
                 "joining",
                 unmet=format_nodes(self._peers.registry.unmet),
-                effect="this node does not vote until it has contacted all peers or copied the data",
+                effect=f"this node does not vote until it has contacted all peers or {end}",
             )
+        unmet = self._peers.awaited_founders()
+        if unmet is not None and self._peers.reachable_voters() and not self._peers.refusal():
+            self._unvouched_checks += 1
+            if self._unvouched_checks == _UNVOUCHED_CHECKS:
+                self._log.warning(
+                    "founder waiting",
+                    reason="the cluster has formed, but no connected node knows this disk from before that",
+                    remedy=advise_waiting_founder(self._context.id, unmet),
+                )
         self._peers.join_if_ready()
 
     def _check_quorum(self) -> None:

@@ -137,7 +137,7 @@ class Operator:
         if can_spare_a_member(cluster) and old.startup.file is not None:
             cluster.lose(old, cuts_power=False)
             new = cluster.add_server(old.host)
-            new.startup = replace(old.startup, rejoin=True)
+            new.startup = replace(old.startup, rejoin=True, checks_founding=True)
             new.start()
 
     async def set_replicas(self, rng: random.Random, seconds: float) -> None:

@@ -15,6 +15,7 @@ from paxoskv.core import operations
 from paxoskv.core.cluster.handover import awaited_replicas
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError, Unavailable
+from paxoskv.server.lifecycle import node_files
 from paxoskv.sim.history.transaction import Action
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator
@@ -62,8 +63,10 @@ class Recovery:
             if current.move is None:
                 world.marks["recovered by replacement"] += 1
                 if world.scenario.nodes == 1 == lost[0]:
-                    # The only founder's file lists no peer, so with an empty disk it has founded another cluster.
-                    cluster.server_of(next(each for each in current.members if each.id == 1)).kill()
+                    # Unless it has heard the members and asks to rejoin, the only founder has founded another cluster.
+                    founder = cluster.server_of(next(each for each in current.members if each.id == 1))
+                    if node_files.TICKET not in founder.drive.files:
+                        founder.kill()
                 cluster.add_joiner(replaces=lost[0])
                 remedy = f"`serve --join --replace {lost[0]}`"
             elif self._move_needs_lost_node() and not await self._map_changes(_STUCK_MOVE_S):

@@ -370,6 +370,8 @@ class NodeProcess(Child):
         if ignores_settings:  # PAXOSKV_IO_URING describes the machine, not a cluster.
             hidden |= {name for name in os.environ if name.startswith("PAXOSKV_")} - {"PAXOSKV_IO_URING"}
         environment = {name: value for name, value in os.environ.items() if name not in hidden}
+        # The launcher knows all members, and itself refuses a founder that has lost its data.
+        environment["PAXOSKV_FOUND_AT_ONCE"] = "1"
         super().__init__(command, log_path, environment)
 
 

@@ -62,5 +62,5 @@ async def test_a_stop_ends_the_wait_without_an_error(startup):
 
 async def test_only_the_first_start_listens(startup, monkeypatch):
     await SettingsFile(startup.directory, startup.resolve()[1], LOG).save()
-    monkeypatch.setattr(upgrade_check, "listen", lambda *_: pytest.fail("it listens again"))
+    monkeypatch.setattr(upgrade_check, "collect_handshakes", lambda *_, **__: pytest.fail("it listens again"))
     await upgrade_check.check_upgrade(startup, LOG, asyncio.Event())

@@ -103,6 +103,9 @@ async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster:
 async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_accepted(cluster: Cluster) -> None:
     await cluster.create_voter(1, cluster_id_vote='[257, 257, "chosen"]')
     await cluster.create_voter(2)
+    storage = await cluster.open_storage(3)  # An earlier release has added it.
+    await storage.remember(lambda membership: dataclasses.replace(membership, joins_by_copy=True))
+    await storage.close()
     two, new = await cluster.start(2), await cluster.start(3)
     await eventually_async(
         lambda: two.cluster.id or two.cluster.vote.promised > 2 * 256
