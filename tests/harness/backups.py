@@ -31,9 +31,7 @@ NO_USERS = file.Users(exist=False)
 USERS = UserTable(
     {
         "root": User(cheap_hash("root's password"), Rights(admin=True)),
-        "shop": User(
-            cheap_hash("shop's password"), Rights(read=(b"",), write=(b"shop/", b"\xff")), may_run_scripts=False
-        ),
+        "shop": User(cheap_hash("shop's password"), Rights(read=(b"",), write=(b"shop/", b"\xff")), scripts=False),
     }
 )
 
