@@ -48,11 +48,19 @@ class Damage:
     """Whether any other key may have lost its record in the database too, or may have a stale one."""
     has_lost_changes: bool = False
     """Whether the journal may have lost records."""
+    is_unverified: bool = False
+    """Whether the directory lacks the totals that would reveal a stale row. That alone is no sign of damage."""
 
     @property
     def has_unnamed(self) -> bool:
         """Whether the damage may extend beyond `keys`."""
         return self.has_unnamed_records or self.has_lost_changes
+
+
+def lacks_totals(meta: dict[str, Any]) -> bool:
+    """Whether a stale row would go unnoticed, because the sum of the rows' checksums was not kept."""
+    expected = totals.Totals.from_metadata(meta)
+    return expected is None or expected.crcs is None
 
 
 async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[str], None]) -> JournalRemains:
@@ -75,6 +83,7 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
             break
     with contextlib.closing(_open_damaged(path)) as source:
         meta = _read_meta(path, source)
+        damage.is_unverified = lacks_totals(meta)
         try:
             datafile.read_journal(path, meta)
         except StorageError as error:

@@ -75,6 +75,8 @@ class Salvaged(NamedTuple):
     joined_log: JoinedLog | None
     """None unless a Raft journal is damaged."""
     outdated_directories: list[OutdatedDirectory]
+    unverified_directories: list[Path]
+    """Those in which a stale row would have gone unnoticed."""
     users: file.Users
 
 
@@ -271,6 +273,7 @@ async def _write_backup(
         uncertain,
         log,
         outdated,
+        [each.directory for each in survivors if each.damage.is_unverified],
         users,
     )
 

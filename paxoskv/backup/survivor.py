@@ -14,7 +14,7 @@ import msgspec
 
 from paxoskv.backup.journal_remains import JournalRemains
 from paxoskv.backup.log_pieces import LogPieces, Position
-from paxoskv.backup.rescue import Damage, rescue
+from paxoskv.backup.rescue import Damage, lacks_totals, rescue
 from paxoskv.core import guard
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
@@ -277,6 +277,15 @@ def _copy_readable_blocks(source: Path, target: Path) -> list[int]:
     return bad
 
 
+def _verify_totals(path: Path, directory: Path, report: Callable[[str], None]) -> dict[str, Any]:
+    """Return the `meta` rows of a database that has passed a node's checks. Raises StorageError."""
+    if path.stat().st_size <= integrity.CHECKED_BYTES_MAX:
+        return integrity.check_content(path, integrity.CHECKED_BYTES_MAX + 1, None)  # Its rows were already read.
+    # A node leaves the totals of a large database to its scrub, and only they reveal a stale row.
+    report(f"verifying {directory}")
+    return integrity.check_content(path, 0, None)
+
+
 @contextlib.asynccontextmanager
 async def open_copy(
     directory: Path, scratch: Path, skips_damage: bool, report: Callable[[str], None]
@@ -301,10 +310,8 @@ async def open_copy(
             (copy / datafile.FILE).unlink()  # Frees its space.
         opened = rebuilt if damage.problems else copy
         identity = datafile.read_identity(opened / datafile.FILE)
-        if not skips_damage and (copy / datafile.FILE).stat().st_size > integrity.CHECKED_BYTES_MAX:
-            # A node leaves the totals of a large database to its scrub, and only they reveal a stale row.
-            report(f"verifying {directory}")
-            integrity.check_content(copy / datafile.FILE, 0, None)
+        if not skips_damage:
+            damage.is_unverified = lacks_totals(_verify_totals(copy / datafile.FILE, directory, report))
         storage = await SqliteStorage.open(opened, identity)
         try:
             yield (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage, remains)

@@ -20,7 +20,7 @@ from paxoskv.backup.rescue import Damage
 from paxoskv.backup.survivor import Record
 from paxoskv.core.errors import StorageError
 from paxoskv.core.system_keys import MAP_KEY, RESTORE_KEY, USERS_KEY
-from paxoskv.storage.database import checksum
+from paxoskv.storage.database import checksum, schema, totals
 from paxoskv.storage.directory import datafile, integrity, lost_votes
 from paxoskv.storage.journal import journal
 
@@ -190,6 +190,34 @@ def test_a_stale_row_is_noticed_in_a_large_database_and_beside_a_damaged_row(mod
     execute(1, "UPDATE records SET record = x'00' WHERE key = ?", b"damaged")
     assert salvage(1)[1] == ALL_SLOTS
     assert salvage(1, 2) == (b"11", [])
+
+
+@pytest.mark.parametrize("totals_state", ["complete", "no sum", "absent"])
+def test_the_report_names_a_directory_in_which_a_stale_row_would_go_unnoticed(totals_state, tmp_path):
+    if totals_state == "absent":
+        unpack_data("paxos", "clean", tmp_path, FIRST)
+    else:
+        with running_cluster(tmp_path, 1) as cluster:
+            run(cluster, "put", KEY.decode(), "value")
+            run(cluster, "compact")
+            assert cluster.stop(1) == 0
+    directory = tmp_path / "node-1"
+
+    def check(name, *options):
+        result = run(None, "salvage", directory, "-o", tmp_path / name, "--json", *options)
+        expected = [] if totals_state == "complete" else [str(directory)]
+        assert json.loads(result.stdout)["unverified_directories"] == expected
+        assert ("cannot be checked for stale rows" in result.stderr) == bool(expected)
+
+    if totals_state == "no sum":
+        stored = totals.Totals.from_metadata(datafile.read_offline(directory / datafile.FILE))
+        with contextlib.closing(sqlite3.connect(directory / datafile.FILE)) as database, database:
+            database.execute(*schema.upsert_meta(stored._replace(crcs=None).to_metadata()))
+    check("plain")
+    check("intact", "--skip-damaged")
+    with contextlib.closing(sqlite3.connect(directory / datafile.FILE)) as database, database:
+        assert database.execute("UPDATE records SET record = x'00' WHERE key = ?", (KEY,)).rowcount == 1
+    check("damaged", "--skip-damaged")
 
 
 def test_of_two_records_with_one_rank_that_of_a_directory_with_stale_rows_loses():

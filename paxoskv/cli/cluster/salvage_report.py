@@ -54,6 +54,7 @@ def damage_fields(result: "Salvaged") -> dict[str, object]:
             {"directory": str(each.directory), "evidence": each.evidence, "used_slots": each.used_slots}
             for each in result.outdated_directories
         ],
+        "unverified_directories": list(map(str, result.unverified_directories)),
     }
 
 
@@ -80,6 +81,11 @@ def print_damage(result: "Salvaged") -> None:
             warn(f"{_shown(directory.directory)} was skipped")
         elif directory.has_unnamed:
             warn(f"{_shown(directory.directory)} may have lost or stale records whose keys are unknown")
+    for path in result.unverified_directories:
+        warn(
+            f"{_shown(path)} cannot be checked for stale rows, because it has no complete totals; if its disk has "
+            "lost a write, the backup may have an old value that this report does not list"
+        )
     for outcome, heading in _HEADINGS.items():
         if keys := [each for each in result.damaged_keys if each.outcome == outcome]:
             warn(f"damaged keys {heading}: {len(keys):,}")
