@@ -20,6 +20,8 @@ _CACHES = ("256m", "8m")
 
 def _run(name: str, path: Path, cluster: LocalCluster, keys: int) -> dict[str, float]:
     arguments = [sys.executable, "-m", "paxoskv", name, str(path), "--endpoints", ",".join(cluster.endpoints)]
+    if name == "backup":
+        arguments.append("--yes")  # The file is of another cluster.
     began = time.monotonic()
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
         _, status, usage = os.wait4(process.pid, 0)

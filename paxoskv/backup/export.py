@@ -119,7 +119,8 @@ async def _copy_with_changes(
 
 async def _make_header(kv: Client) -> file.Header:
     statuses = await kv.status()
-    for status in statuses:
+    # A node that is joining may not know the id yet.
+    for status in sorted(statuses, key=lambda status: not status.get("cluster_id")):
         if "mode" in status:
             now_ms, cluster_id = versions.current_time_ms(statuses), status.get("cluster_id") or ""
             return file.Header(status["cluster"], status["mode"], now_ms, cluster_id=cluster_id)

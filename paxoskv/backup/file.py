@@ -36,6 +36,10 @@ _BLOCK_BYTES: Final = 256 << 10
 _PAYLOAD_BYTES_MAX: Final = 17 << 20
 
 
+class UnknownFormat(StorageError):
+    """The file may be an intact backup of a later release."""
+
+
 class Header(Struct, frozen=True):
     """Where a backup came from."""
 
@@ -158,7 +162,7 @@ class Reader:
             raise StorageError(f"{name} is not a paxoskv backup")
         version = self._read(1)
         if version[0] not in (FORMAT, PER_KEY_FORMAT):
-            raise StorageError(
+            raise UnknownFormat(
                 f"{name} has backup format {version[0]}, but this version reads formats up to {PER_KEY_FORMAT}; "
                 "use the version of paxoskv that wrote it"
             )
@@ -196,6 +200,10 @@ class Reader:
                 trailer: Trailer = self._decode(self._read(size), Trailer)
                 return trailer
             self._stream.seek(size + self._hash.digest_size, os.SEEK_CUR)
+
+    def rewound(self) -> "Reader":
+        """Return a reader that starts again at the first block. This one is then unusable."""
+        return Reader(self._stream, self._name)
 
     def _read_frame(self, types: dict[bytes, Any]) -> Any:
         kind, size = self._read_head(types)

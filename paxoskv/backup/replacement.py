@@ -10,10 +10,12 @@ import itertools
 import os
 import re
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxoskv.backup import file
 from paxoskv.core.errors import StorageError
+
+_OTHER_CLUSTER: Final = "the old backup is of another cluster"
 
 
 class Finished(NamedTuple):
@@ -22,32 +24,61 @@ class Finished(NamedTuple):
     header: file.Header
     trailer: file.Trailer
     version_floor: int
-    """That of its cluster. A restore raises it above every version of the restored file."""
+    """That of its cluster. Only a restore raises it, and each later backup's `highest_version` includes it."""
 
 
 def describe_loss(path: Path, new: Finished) -> str:
-    """Say what the file has that is no longer in the cluster, or return nothing."""
+    """Say why the file may have something that is not in the cluster, or return nothing."""
     try:
-        old = file.read_ends(path)
-    except (OSError, StorageError):
-        return "" if new.trailer.keys else "the cluster is empty, and the old backup may have keys"
-    return "" if old is None else _compare(*old, new)
+        if not file.is_backup(path):
+            return ""
+        with path.open("rb") as stream:
+            return _compare(file.Reader(stream, path.name), new)
+    except OSError as error:
+        return f"the old file cannot be read ({error.strerror})"
+    except file.UnknownFormat:
+        return "the old backup has a format that this release cannot read"
+    except StorageError:
+        return _compare_damaged(None, new)
 
 
-def _compare(header: file.Header, trailer: file.Trailer, new: Finished) -> str:
-    if trailer.keys and not new.trailer.keys:
-        return "the cluster is empty, but the old backup is not"
-    if trailer.keys and _is_other_cluster(header, new.header) and new.version_floor <= trailer.highest_version:
-        return "the old backup is of another cluster, and has not been restored into this one"
+def _compare(old: file.Reader, new: Finished) -> str:
+    try:
+        trailer = old.skip_to_trailer()
+        if trailer.keys and not new.trailer.keys:
+            return "the cluster is empty, but the old backup is not"
+        if _is_other_cluster(old.header, new.header):
+            return _OTHER_CLUSTER
+        if not (old.header.cluster_id and new.header.cluster_id) and _has_other_versions(old, trailer, new):
+            return "the old backup's versions suggest that it is of another cluster"
+    except StorageError:
+        return _compare_damaged(old.header, new)
     if trailer.users.count and new.trailer.users.exist is False:
         return "the cluster has no users, but the old backup has"
     return ""
+
+
+def _compare_damaged(header: file.Header | None, new: Finished) -> str:
+    if not new.trailer.keys:
+        return "the cluster is empty, and the old backup may have keys"
+    return _OTHER_CLUSTER if header is not None and _is_other_cluster(header, new.header) else ""
 
 
 def _is_other_cluster(old: file.Header, new: file.Header) -> bool:
     if old.cluster_id and new.cluster_id:
         return old.cluster_id != new.cluster_id
     return old.cluster != new.cluster
+
+
+def _has_other_versions(old: file.Reader, trailer: file.Trailer, new: Finished) -> bool:
+    """Whether the cluster has been restored since the file was written, or has never issued one of its versions."""
+    if trailer.highest_version < new.version_floor:
+        return True
+    # A trailer's bound depends on which nodes answered, so it can fall. It never falls below a key's earlier version.
+    highest = new.trailer.highest_version
+    return trailer.highest_version > highest and any(
+        version > highest for block in old.rewound().blocks() for _, _, version, _ in block
+    )
 
 
 def choose_partial(path: Path, new: Finished) -> Path:
@@ -72,7 +103,7 @@ def _follow_link(path: Path) -> Path:
 
 
 def _is_redundant(partial: Path, new: Finished) -> bool:
-    """Whether the file is an earlier backup, and better in no respect. Any other file may be the operator's own."""
+    """Whether the file is an earlier backup of this cluster, and better in no respect. Any other may be needed."""
     try:
         old = file.read_ends(partial) if partial.is_file() and not partial.is_symlink() else None
     except (OSError, StorageError):
@@ -82,4 +113,6 @@ def _is_redundant(partial: Path, new: Finished) -> bool:
     header, trailer = old
     is_better = (header.atomic and not new.header.atomic) or (trailer.users.count and not new.trailer.users.count)
     is_newer = header.created_ms > new.header.created_ms
-    return not (is_better or is_newer or header.salvaged or _compare(header, trailer, new))
+    # A restore may have taken the cluster back to a state from before the file.
+    is_same_history = header.cluster_id == new.header.cluster_id and trailer.highest_version >= new.version_floor
+    return is_same_history and not (is_better or is_newer or header.salvaged or describe_loss(partial, new))

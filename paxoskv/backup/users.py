@@ -113,7 +113,7 @@ async def should_restore_users(connect: Callable[..., Client], saved: file.Users
         return True
     had_users = f"{_describe_absence(saved)}, but its cluster {'had' if saved.exist else 'may have had'} some"
     if is_new:
-        raise BadRequest(f"{had_users}; first add an admin with `paxoskv user add NAME --admin`, {_OPEN_KEYS}")
+        raise BadRequest(f"{had_users}; {_advise_without_login(Credentials.resolve(), 'its login')}")
     async with connect() as kv:
         present = await call(kv, LIST, None, dict[str, ListedRights])
         if saved.needed_login and not await _requires_login(kv):
@@ -165,9 +165,15 @@ def _check_admin_login(table: UserTable, login: Credentials) -> None:
     if login.user not in admins or not admins[login.user].password.matches(os.fsencode(login.password)):
         raise AuthenticationFailed(
             f"the backup's users would lock you out; set {USER_VARIABLE} and {PASSWORD_VARIABLE} to a valid login of "
-            f"one of its admins ({', '.join(sorted(admins))}), or first add your own admin with "
-            f"`paxoskv user add NAME --admin` and restore with --with-users, {_OPEN_KEYS}"
+            f"one of its admins ({', '.join(sorted(admins))}), or "
+            f"{_advise_without_login(login, 'its login and --with-users')}"
         )
+
+
+def _advise_without_login(login: Credentials, needed: str) -> str:
+    """Name the two ways into a cluster without users. Such a cluster refuses any login."""
+    unset = f"unset {USER_VARIABLE} and {PASSWORD_VARIABLE}, and then either " if login.user else ""
+    return f"{unset}add an admin with `paxoskv user add NAME --admin` and restore with {needed}, {_OPEN_KEYS}"
 
 
 async def _send_users(kv: Client, request: wire.RestoreUsers) -> wire.RestoredUsers:

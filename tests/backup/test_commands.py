@@ -62,7 +62,7 @@ def test_values_expiry_and_rising_versions_survive_restores_across_modes(sharded
     path = write_backup(tmp_path / "backup", sorted([*entries, (b"expired", b"gone", 1, 1)]))
     for cluster in (sharded, raft, sharded):
         run(clear(cluster), "restore", path)
-        run(cluster, "backup", path)
+        run(cluster, "backup", path, "--yes")
         saved, _ = read_backup(path)
         assert {key: (value, expiry) for key, (value, _, expiry) in saved.items()} == expected
         assert min(version for _, version, _ in saved.values()) > token

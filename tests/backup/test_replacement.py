@@ -1,5 +1,6 @@
 """A weaker backup never replaces a better file. `test_atomic_commands.py` has the case of a node that is down."""
 
+import errno
 import json
 import tempfile
 from pathlib import Path
@@ -27,11 +28,15 @@ from paxoskv.backup import catch_up, file, replacement, salvage
 
 HEADER = file.Header("cluster", "paxos", 5, atomic=True, cluster_id="a")
 TRAILER = file.Trailer(len(ENTRIES), 1, file.Users.of(USERS))
+RESTORED = replace(TRAILER, highest_version=2**50 + 1)
 GOOD = replacement.Finished(HEADER, TRAILER, 0)
 WEAKER = {
     "not atomic": GOOD._replace(header=replace(HEADER, atomic=False)),
     "older": GOOD._replace(header=replace(HEADER, created_ms=4)),
     "another cluster": GOOD._replace(header=replace(HEADER, cluster_id="b")),
+    "another cluster, restored": replacement.Finished(replace(HEADER, cluster_id="b"), RESTORED, 2**50),
+    "restored since": replacement.Finished(HEADER, RESTORED, 2**50),
+    "no id": GOOD._replace(header=replace(HEADER, cluster_id="")),
     "another name": GOOD._replace(header=replace(HEADER, cluster="other", cluster_id="")),
     "empty": GOOD._replace(trailer=replace(TRAILER, keys=0)),
     "users omitted": GOOD._replace(trailer=replace(TRAILER, users=file.Users(True, omitted_reason="no admin"))),
@@ -40,11 +45,11 @@ WEAKER = {
 rules = Rules()
 
 
-def write(path, header=HEADER):
+def write(path, header=HEADER, highest_version=0):
     with path.open("wb") as stream:
         writer = file.Writer(stream, header)
         writer.add(ENTRIES)
-        writer.finish(0, TRAILER.users)
+        writer.finish(highest_version, TRAILER.users)
     return path
 
 
@@ -62,6 +67,7 @@ def without_atomicity():
 def test_a_weaker_backup_is_partial_until_the_operator_accepts_each_weakness():
     with node_and_backup() as (cluster, path):
         run(cluster, "restore", path, **ROOT)
+        run(cluster, "backup", path, "--yes", **ROOT)
         partial, before = path.with_name("backup.partial"), path.read_bytes()
         with without_atomicity():
             result = run(cluster, "backup", path, "--json", code=3, **login("shop"))
@@ -77,16 +83,52 @@ def test_a_weaker_backup_is_partial_until_the_operator_accepts_each_weakness():
         assert (read_header(path).atomic, read_users(path).count, names_beside(path)) == (False, 0, ["backup"])
 
 
-def test_a_new_cluster_replaces_the_backup_of_another_only_once_it_has_restored_it():
+@rules.catches("backups", "any id", "backup.replacement:_is_other_cluster", "old.cluster_id != new.cluster_id", "False")
+def test_a_restored_cluster_replaces_the_backup_of_another_only_on_request_and_never_its_partial_file():
     with node_and_backup() as (old, path), node_and_backup() as (new, _):
-        run(old, "put", "precious", "")
+        partial = path.with_name("backup.partial")
+        run(old, "put", "monday", "")
         run(old, "backup", path, "--yes")
-        run(new, "put", "other", "")
-        assert "another cluster" in run(new, "backup", path, code=3).stderr
-        run(new, "delete", "other")
+        run(old, "put", "tuesday", "")
+        with without_atomicity():
+            run(old, "backup", path, code=3)
+        before = path.read_bytes(), partial.read_bytes()
         run(new, "restore", path)
+        assert "another cluster" in run(new, "backup", path, code=3).stderr
+        assert (path.read_bytes(), partial.read_bytes()) == before
+        run(new, "backup", path, "--yes")
         run(new, "backup", path)
-        assert (list(read_backup(path)[0]), names_beside(path)) == ([b"precious"], ["backup"])
+        assert (names_beside(path), partial.read_bytes()) == (["backup", "backup.partial"], before[1])
+
+
+@rules.catches("backups", "any header", "backup.replacement:_compare", "(old.header, new)", "(None, new)")
+def test_a_truncated_file_is_replaced_only_by_a_backup_of_its_cluster():
+    with tempfile.TemporaryDirectory() as folder:
+        path = write(Path(folder, "backup"))
+        path.write_bytes(path.read_bytes()[:-40])
+        assert "another cluster" in replacement.describe_loss(path, WEAKER["another cluster"])
+        assert replacement.describe_loss(path, GOOD) == ""
+
+
+def test_a_file_of_a_later_format_is_kept(tmp_path):
+    (tmp_path / "backup").write_bytes(file.MAGIC + bytes([file.PER_KEY_FORMAT + 1]))
+    assert "format" in replacement.describe_loss(tmp_path / "backup", GOOD)
+
+
+def test_a_file_is_kept_after_a_read_error(tmp_path):
+    with mock.patch.object(file.Reader, "skip_to_trailer", side_effect=OSError(errno.EIO, "Input/output error")):
+        assert "Input/output error" in replacement.describe_loss(write(tmp_path / "backup"), GOOD)
+
+
+@pytest.mark.parametrize(
+    ("highest_version", "version_floor", "is_kept"),
+    [(100, 0, False), (1, 0, False), (200, 100, False), (0, 0, True), (2**50, 2**50, True)],
+    ids=["same", "looser old bound", "restored earlier", "rebuilt", "restored since"],
+)
+def test_a_file_without_a_cluster_id_is_judged_by_its_versions(highest_version, version_floor, is_kept, tmp_path):
+    path = write(tmp_path / "backup", replace(HEADER, cluster_id=""), highest_version=100)
+    new = replacement.Finished(HEADER, replace(TRAILER, highest_version=highest_version), version_floor)
+    assert ("versions" in replacement.describe_loss(path, new)) == is_kept
 
 
 @rules.catches(
@@ -96,11 +138,12 @@ def test_a_new_cluster_replaces_the_backup_of_another_only_once_it_has_restored_
 @rules.catches(
     "backups",
     "any cluster",
-    "backup.replacement:_is_other_cluster",
-    "old.cluster_id != new.cluster_id",
-    "False",
-    "another cluster",
+    "backup.replacement:_is_redundant",
+    "header.cluster_id == new.header.cluster_id",
+    "True",
+    "no id",
 )
+@rules.catches("backups", "any floor", "backup.replacement:_is_redundant", "new.version_floor", "0", "restored since")
 @pytest.mark.parametrize("weakness", WEAKER)
 def test_a_partial_file_is_replaced_or_removed_only_by_a_backup_that_is_as_good(weakness):
     with tempfile.TemporaryDirectory() as folder:

@@ -75,6 +75,16 @@ def test_users_that_would_lock_the_operator_out_are_refused():
         run(cluster, "get", "a", code=1)
 
 
+@pytest.mark.parametrize("saved", [file.Users.of(USERS), None])
+def test_the_advice_to_restore_without_users_says_to_unset_a_login(saved):
+    with node_and_backup() as (cluster, path):
+        write_backup(path, ENTRIES, users=saved)
+        code, advice = 3 if saved else 2, "unset PAXOSKV_USER and PAXOSKV_PASSWORD"
+        assert advice in run(cluster, "restore", path, code=code, **login("shop")).stderr
+        assert advice not in run(cluster, "restore", path, code=code).stderr
+        assert run(cluster, "restore", path, "--without-users").stdout == "restored 3 keys\n"
+
+
 @rules.catches(
     "users", "any cluster", "server.admin.restore_calls:RestoreCalls._add_users", "not keys_already_restored", "False"
 )
@@ -226,7 +236,7 @@ def test_a_backup_that_is_written_twice_keeps_its_users_and_is_never_readable_by
         run(cluster, "restore", path, "--with-users", **ROOT)
         stack.callback(os.umask, os.umask(0))
         path.chmod(0o644)
-        run(cluster, "backup", path, "--allow-non-atomic", **ROOT)
+        run(cluster, "backup", path, "--allow-non-atomic", "--yes", **ROOT)
         assert [*modes, stat.S_IMODE(path.stat().st_mode)] == [0o600] * 4
         assert read_users(path).table == USERS
 

@@ -111,7 +111,7 @@ def _check_acceptable(header: Header, name: str, allows_non_atomic: bool, allows
 @click.option("--allow-non-atomic", is_flag=True, help="Accept a backup that may hold part of a transaction.")
 @click.option("--require-atomic", is_flag=True, help="Do not save such a backup even as FILE.partial.")
 @click.option("--without-users", is_flag=True, help="Leave out the cluster's users. This needs no admin right.")
-@click.option("-y", "--yes", is_flag=True, help="Replace a FILE that has data which the cluster lacks.")
+@click.option("-y", "--yes", is_flag=True, help="Replace a FILE that may have data which the cluster lacks.")
 @endpoints_option
 @timeout_option
 @_json_option
@@ -133,8 +133,8 @@ def backup(
 
     A weaker backup is saved as FILE.partial, FILE is left as it is, and the command exits with 3. That happens if the
     backup may hold part of a transaction, for example because a node is down, or if it lacks the cluster's users. It
-    also happens if FILE has keys or users and the cluster has none, or if FILE is of another cluster and has not been
-    restored into this one; on a terminal, the command asks in those cases.
+    also happens if FILE has keys or users and the cluster has none, or if FILE is of another cluster or cannot be
+    read; on a terminal, the command asks in those cases.
 
     \b
     Examples:
