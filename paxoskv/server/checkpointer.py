@@ -81,10 +81,10 @@ class Checkpointer:
         if task.done():
             task.result()
         else:
-            context.log.warning(
-                "old journal kept", reason="the disk is full", effect="it is removed once there is room"
-            )
             context.adopt(task)
+        if self._storage.has_old_journal:
+            reason = "its entries do not fit into memory yet" if task.done() else "the disk is full"
+            context.log.warning("old journal kept", reason=reason, effect="a later checkpoint removes it")
 
     def start_if_needed(self) -> None:
         """Start a checkpoint if the journal is too long, the engine needs memory or a caller is waiting."""

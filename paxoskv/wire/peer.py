@@ -169,7 +169,7 @@ class PeerHello(Extensible, frozen=True):
     commits: int
     """The number of commits on the disk at startup."""
     founding: bool
-    """The node knows of no membership change."""
+    """The node knows of no membership change and, if it votes, had met every founder's disk before its first vote."""
     nodes: tuple[_NodeId, ...]
     """The members at map epoch 0, in ascending order."""
     key_bytes_max: int

@@ -69,9 +69,10 @@ async def check_founding(startup: Startup, log: Log, stop_wanted: asyncio.Event)
             f"has no data, but {known}, so it must not found another",
             "If the wrong volume is mounted, mount the right one. If the data is lost, start the node with --rejoin, "
             f"or with `--join {','.join(endpoints)} --replace ID` (docs/guides/scale.md in the paxoskv source). To "
-            f"found a new cluster, stop all nodes of the old one, and delete {startup.data / FILE}.",
+            f"found a new cluster, stop all nodes of the old one, and empty this directory.",
         )
-    log.warning("rejoining", reason=known)
+    effect = f"to found a new cluster instead, stop all nodes of the old one, and empty {startup.data}"
+    log.warning("rejoining", reason=known, effect=effect)
     return replace(startup, join=[*endpoints, *startup.join_endpoints])
 
 

@@ -187,7 +187,9 @@ class Members:
         # A node with a stored `joining` state becomes a voter only at map epoch 0 (N3, N8).
         unproven = set(current.ids).intersection(staying) - self._peers.registry.voters - {self._context.id}
         if unproven and not current.epoch:
-            raise Busy(f"node {min(unproven)} has not joined yet; start it, or remove it")
+            raise Busy(
+                f"node {min(unproven)} has not joined yet; start it or, if it already runs, first replace or remove it"
+            )
         for node in sorted(set(self._peers.reachable()).intersection(staying)):
             progress = self.progress_of(node)
             if node not in self._peers.reachable_voters():

@@ -51,8 +51,8 @@ REFUSALS: Final = {
     ),
     peer_refusal.SECOND_CLUSTER: Advice(
         "The node `belongs to a second cluster with the same name`, usually founded after it lost its disk",
-        'Two clusters may be accepting writes. Stop the nodes of one now; see "Two clusters with one name" '
-        f"({_TROUBLESHOOT}).",
+        "Two clusters may be accepting writes. If you rebuilt the cluster on purpose, stop the old nodes. Otherwise "
+        f'see "Two clusters with one name" ({_TROUBLESHOOT}).',
     ),
     peer_refusal.OTHER_CLUSTER: Advice(
         "The node has another cluster's name or id",
@@ -87,9 +87,11 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
     return "All nodes that these keys need are running. Act on the findings below."
 
 
-def advise_waiting_founder(node: int, unmet: Collection[int]) -> str:
+def advise_waiting_founder(node: int, unmet: Collection[int], lacks_quorum: bool = False) -> str:
     """Return the next step for a founder that no peer vouches for, although others vote. It has not met `unmet`."""
     replace = f"stop node {node} and replace it (docs/guides/scale.md in the paxoskv source)."
+    if lacks_quorum:
+        replace = "keep all data directories, and see docs/guides/recover.md in the paxoskv source."
     if not unmet:
         return f"If this lasts, {replace}"
     return f"Start or reconnect {name_nodes(unmet)}. If that is impossible, {replace}"

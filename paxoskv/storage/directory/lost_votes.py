@@ -40,7 +40,7 @@ _REMEDY: Final = (
 _FINAL: Final = "No node may run on it again. Check the disk."
 _RECHECKED: Final = (
     "Check the disk. If it had read errors that have ended, start the node again: each start checks the files in full, "
-    "and removes the mark if they are intact and up to date."
+    "and removes the mark if they are intact and up to date. Otherwise it logs `mark kept` with the reason."
 )
 _DAMAGE_REMEDY: Final = (
     "While the mark stays and a majority of every key's replicas is intact, replace this node: start it with "

@@ -228,6 +228,46 @@ def test_a_founder_that_nobody_vouches_for_completes_no_quorum_and_is_replaced(m
     run(script, mode, nodes=5, is_formed=False)
 
 
+@both_modes
+@rules.catches(
+    "N8",
+    "a voter that was vouched for confirms a new cluster",
+    "server.peers.peers:Peers.hello",
+    "founding=membership.founding",
+    "founding=True",
+    "raft",
+)
+def test_two_founders_that_lose_their_disks_cannot_vouch_for_each_other(mode):
+    async def script(stage, _):
+        with partition(stage, [5], [2, 3, 4]):
+            await stage.start(1, 2, 3, 4, 5)
+            await stage.until(lambda: all(votes(stage.server(node)) for node in range(1, 6)), 40)
+            for node in (1, 5):
+                stage.server(node).kill(cuts_power=True)
+            erase_disks(stage, 1, 5)
+            stage.forget_connections(5)
+        with partition(stage, [1], [2, 3, 4]):
+            await stage.start(1, 5)
+            await asyncio.sleep(30)
+            assert not votes(stage.server(5)), "node 5 votes again, with an empty disk"
+
+    run(script, mode, nodes=5, is_formed=False)
+
+
+@both_modes
+def test_a_founder_that_has_lost_its_database_but_not_its_settings_does_not_start(mode):
+    async def script(stage, kv):
+        server = stage.server(1)
+        settings = server.drive.files[node_files.SETTINGS]
+        await grow_and_lose_founders(stage, kv)
+        server.drive.files[node_files.SETTINGS] = settings
+        start_as_serve_does(stage, 1)
+        await stage.until(lambda: "is missing" in server.exit_reason)
+        assert server.drive.database.identity is None
+
+    run(script, mode, nodes=1)
+
+
 def test_two_waiting_founders_are_removed_together():
     async def script(stage, _):
         await stage.start(1, 6, 7)
