@@ -16,8 +16,8 @@ _ALL_KEYS: Final = Rights(False, (b"",), (b"",))
 _REFRESH_WAIT_S: Final = 0.5
 NO_SCRIPT_RIGHT: Final = "this user may not run scripts until an admin runs `paxoskv user allow-scripts NAME`"
 NO_USERS_YET: Final = (
-    "the cluster has no users yet, so it serves only clients on its nodes' machines; run "
-    "`paxoskv user add NAME --admin` on one of those, or start the nodes with --insecure"
+    "the cluster has no users yet, so it serves only clients on its nodes' machines; work there, for example to run "
+    "`paxoskv user add NAME --admin` or `paxoskv restore`, or start the nodes with --insecure"
 )
 
 

@@ -28,7 +28,7 @@ async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_p
     cluster = cluster_on_free_ports(tmp_path)
     try:
         cluster.start(1)
-        eventually(lambda: REMOVING in cluster.nodes[1].log_tail)
+        eventually(lambda: REMOVING in (tmp_path / "node-1.log").read_text())
         cluster.start(3)
         cluster.wait_ready(1)
         cluster.kill(1)

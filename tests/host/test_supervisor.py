@@ -143,7 +143,7 @@ def test_nodes_per_host_are_raised_lowered_and_raised_again_under_load(tmp_path,
             assert site.resize(1) == edit
             site.copy()
             site.stop(HOSTS[0])
-            site.start(HOSTS[0], "--", "--cache-bytes", "auto")
+            site.start(HOSTS[0], "--cache-bytes", "auto")
             site.wait_for_members(1, 2, 3, 4, 5, 6)
             site.finish(edit)
             site.finish(edit)

@@ -167,7 +167,8 @@ def backup(
         if needed:
             target = choose_partial(file, new)
             reasons = ", and ".join(needed.values())
-            objection = f"{name} was not written, because {reasons}; remove the cause, or add {' '.join(needed)}"
+            remedy = "use another name" if list(needed) == ["--yes"] else "remove the cause"
+            objection = f"{name} was not written, because {reasons}; {remedy}, or add {' '.join(needed)}"
         return target
 
     async def run() -> None:

@@ -14,7 +14,11 @@ from paxoskv.cli.params import config_option
 from paxoskv.server.lifecycle.signals import shutdown_signals
 
 
-@click.command(cls=ServiceCommand, short_help="Run all nodes of this host, one for each core to use.")
+@click.command(
+    cls=ServiceCommand,
+    short_help="Run all nodes of this host, one for each core to use.",
+    context_settings={"ignore_unknown_options": True},  # A node's errors name options of `serve`.
+)
 @config_option
 @click.option(
     "--name",
@@ -29,20 +33,20 @@ from paxoskv.server.lifecycle.signals import shutdown_signals
     help="After SIGTERM, keep serving until the stop of all these nodes costs no quorum, as for `paxoskv serve`.",
 )
 @json_option("Report an error as one JSON object.")
-@click.argument("options", metavar="[-- SERVE_OPTION...]", nargs=-1, type=click.UNPROCESSED)
+@click.argument("options", metavar="[SERVE_OPTION...]", nargs=-1, type=click.UNPROCESSED)
 def host(config_path: Path, name: str | None, stop_when_safe: bool, as_json: bool, options: tuple[str, ...]) -> None:
     """Run every node that cluster.toml lists for this host, in the foreground until SIGTERM or Ctrl-C.
 
     A node uses one core. `paxoskv config set-nodes-per-host` changes how many nodes each host has. This command starts
     the nodes that such an edit adds as soon as the file changes, and restarts a node that fails.
 
-    The nodes get the options after --, and all variables of `paxoskv serve`. A variable for an address or for the data
+    The nodes get all other options and all variables of `paxoskv serve`. A variable for an address or for the data
     directory describes the first node. The other nodes use the next ports, and directories named by their client ports.
 
     \b
     Examples:
         paxoskv host --config cluster.toml
-        paxoskv host --config cluster.toml --name host-a -- --cache-bytes auto
+        paxoskv host --config cluster.toml --name host-a --cache-bytes auto
 
     Exits with 0 after a clean stop or once the cluster has removed all nodes, with 2 if the settings let no node start,
     and with 3 if no node has a usable data directory.

@@ -67,9 +67,9 @@ async def check_founding(startup: Startup, log: Log, stop_wanted: asyncio.Event)
         raise refusal(
             startup.data,
             f"has no data, but {known}, so it must not found another",
-            "If the wrong volume is mounted, mount the right one. If the data is lost, start the node with --rejoin, "
-            f"or with `--join {','.join(endpoints)} --replace ID` (docs/guides/scale.md in the paxoskv source). To "
-            f"found a new cluster, stop all nodes of the old one, and empty this directory.",
+            "If the wrong volume is mounted, mount the right one. If the data is lost, start the node with --rejoin "
+            f"(PAXOSKV_REJOIN=1), or with `--join {','.join(endpoints)} --replace ID` (docs/guides/scale.md in the "
+            "paxoskv source). To found a new cluster, stop all nodes of the old one, and empty this directory.",
         )
     effect = f"to found a new cluster instead, stop all nodes of the old one, and empty {startup.data}"
     log.warning("rejoining", reason=known, effect=effect)

@@ -6,6 +6,7 @@ import contextlib
 import pytest
 from harness.rules import Rules
 
+from paxoskv.sim.system import disk
 from sim.system.gateways import acquire, client_of, commit, first_node, http, reset_connections, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
@@ -69,6 +70,9 @@ def test_a_waiter_that_disconnects_during_the_write_leaves_the_lock_free():
     async def script(stage, kv):
         gateway = await start_gateway(stage)
         for delay_ms in range(1, 9):
+            # A grant that crosses the disconnect on the network is lost like any reply, and only its TTL ends it.
+            for server in stage.cluster.servers:
+                server.drive.hung_until[disk.JOURNAL] = stage.now + 0.006
             waiter = asyncio.create_task(acquire(gateway))
             await asyncio.sleep(delay_ms / 2000)
             assert waiter.cancel()
