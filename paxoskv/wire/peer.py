@@ -241,6 +241,8 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     unused: tuple[bytes, ...]
     """Always empty. It keeps the next field at the position where released nodes expect it."""
     clock: ClockReport
+    founder_disks: Annotated[tuple[_Name, ...], Meta(max_length=255)] = ()
+    """The disks of the node list, in its order, once the sender has stored them all. Empty between two voters."""
 
 
 class Receipt(Extensible, frozen=True):

@@ -8,7 +8,7 @@ of the caller that got it. Hence two rules:
 2. A `with` block releases only its own acquisition, and learns if another caller has released that.
 
 A task that a caller starts inherits its context, and so does `asyncio.to_thread`. Such a helper acts for the block in
-which it was started, and a helper that was started after a failed attempt tries again on the caller's behalf.
+which it was started, and one that was started after a failed attempt, and has ended, has tried again for the caller.
 
 The caller is whoever calls the method, not whoever runs the coroutine: `asyncio.wait_for` on Python 3.11, `shield` and
 `create_task` run it in another task. So the methods are plain functions that identify the caller and return a
@@ -108,6 +108,8 @@ class Attempt:
 class Block:
     """An open `with` or `async with` block."""
 
+    first: Attempt
+    """The attempt with which its caller has entered it."""
     attempt: Attempt
     """The latest successful attempt of its caller, which may release and acquire again inside the block."""
     task: asyncio.Task[Any] | None
@@ -151,8 +153,10 @@ class Callers:
         attempt, failed = self.latest, self._failed.pop(caller, None)
         if attempt is None:
             return None
-        blocks = [weakref.ref(block) for block in self._blocks.copy() if block.attempt is attempt]
-        is_own = attempt.is_by(caller) or (failed is not None and attempt.follows == weakref.ref(failed))
+        self._adopt_from_helper()
+        blocks = [block for block in self._blocks.copy() if block.attempt is attempt]
+        is_retry = failed is not None and attempt.follows == weakref.ref(failed) and attempt.has_caller_ended
+        is_own = attempt.is_by(caller) or is_retry
         if failed is not None and (blocks or not is_own):
             if is_in_use:
                 log_mistake(
@@ -160,34 +164,41 @@ class Callers:
                     "elsewhere. Give each task or thread an object of its own"
                 )
             return None
-        is_inside = any([block in _BLOCKS.get() for block in blocks])
-        attempt.mark_released(is_by_other=not (is_own or is_inside or attempt.has_caller_ended))
+        # If a helper has entered the block and ended, nothing tells the block's owner from other callers.
+        is_inside = any([weakref.ref(block) in _BLOCKS.get() or block.first.has_caller_ended for block in blocks])
+        attempt.mark_released(is_by_other=not (is_own or is_inside))
         return attempt
 
     def enter_block(self, attempt: Attempt, task: asyncio.Task[Any] | None = None) -> None:
         """Open a block for a successful attempt."""
-        self._blocks.append(block := Block(attempt, task))
+        self._blocks.append(block := Block(attempt, attempt, task))
         _BLOCKS.set((*[each for each in _BLOCKS.get() if each()], weakref.ref(block)))
 
     def exit_block(self) -> Block:
         """Close the current caller's innermost block. A framework may end a block elsewhere; then close the oldest."""
+        self._adopt_from_helper()
         block = next(reversed(self._blocks_of(current_caller()) or self._blocks[:1]), None)
-        latest = self.latest
         if block is None:
             # `ExitStack.push` exits a lock that was acquired without a block.
-            return Block(latest or Attempt(current_caller()), None)
+            attempt = self.latest or Attempt(current_caller())
+            return Block(attempt, attempt, None)
         self._blocks.remove(block)
-        # The block may have released its lock, and have let a helper acquire it again.
-        is_from_helper = latest and weakref.ref(block) in latest.blocks and latest.has_caller_ended
-        if latest and is_from_helper and latest.has_succeeded and not block.attempt.is_released_by_other:
-            block.attempt = latest
         return block
 
     def cancel_block(self) -> None:
         """Cancel the task that is in a block of the latest acquisition, unless that has been done."""
+        self._adopt_from_helper()
         block = next((each for each in reversed(self._blocks) if each.attempt is self.latest), None)
         if block is not None and block.task is not None and not block.is_cancelled:
             block.is_cancelled = block.task.cancel()
 
+    def _adopt_from_helper(self) -> None:
+        """Give a block that has released its lock the acquisition that one of its helpers has left behind."""
+        latest = self.latest
+        if latest is not None and latest.has_succeeded and latest.has_caller_ended:
+            for block in self._blocks.copy():
+                if weakref.ref(block) in latest.blocks and not block.attempt.is_released_by_other:
+                    block.attempt = latest
+
     def _blocks_of(self, caller: Caller) -> list[Block]:
-        return [block for block in self._blocks.copy() if block.attempt.is_by(caller)]
+        return [block for block in self._blocks.copy() if block.first.is_by(caller)]

@@ -34,6 +34,9 @@ def test_a_cluster_forms_once_all_founders_are_connected(known: PeerRegistry) ->
     # A new cluster has nothing to copy. Waiting for all founders is better, because it proves that the cluster is new.
     assert not known.may_vote(caught_up=True, uptime_s=9)
     meet(known, hello(3))
+    for node in (1, 2, 3):
+        assert not known.is_new_cluster
+        known.record_stored_disks(node, ("disk 1", "disk 2", "disk 3"))
     assert known.is_new_cluster
     assert known.may_vote(caught_up=False, uptime_s=9)
 

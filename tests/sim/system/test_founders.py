@@ -208,7 +208,7 @@ async def form_without_node_5(stage, loses_disk):
 @rules.catches("N8", "a founder follows", "raft.follower:Follower.on_append", "self._ignores_leader", "False", "raft")
 def test_a_founder_that_nobody_vouches_for_completes_no_quorum_and_is_replaced(mode):
     async def script(stage, _):
-        await form_without_node_5(stage, loses_disk=True)
+        await form_without_node_5(stage, loses_disk=False)
         assert not votes(stage.server(5))
         assert stage.log(5).count("Start or reconnect node 1") == 1
         for findings in await findings_through(stage, 2, 3, 4, 5):
@@ -229,14 +229,6 @@ def test_a_founder_that_nobody_vouches_for_completes_no_quorum_and_is_replaced(m
 
 
 @both_modes
-@rules.catches(
-    "N8",
-    "a voter that was vouched for confirms a new cluster",
-    "server.peers.peers:Peers.hello",
-    "founding=membership.founding",
-    "founding=True",
-    "raft",
-)
 def test_two_founders_that_lose_their_disks_cannot_vouch_for_each_other(mode):
     async def script(stage, _):
         with partition(stage, [5], [2, 3, 4]):
@@ -255,6 +247,53 @@ def test_two_founders_that_lose_their_disks_cannot_vouch_for_each_other(mode):
 
 
 @both_modes
+@rules.catches(
+    "N8",
+    "a list of disks is not taken over",
+    "server.peers.registry:PeerRegistry.record_stored_disks",
+    "return missing",
+    "return {}",
+    "paxos",
+)
+def test_a_founder_that_lost_its_disk_is_refused_by_voters_that_never_met_it(mode):
+    async def script(stage, _):
+        await form_without_node_5(stage, loses_disk=True)
+        assert not votes(stage.server(5))
+        assert "has a different disk" in stage.log(5)
+
+    run(script, mode, nodes=5, is_formed=False)
+
+
+@both_modes
+@rules.catches(
+    "N8",
+    "meeting all nodes is enough",
+    "server.peers.registry:PeerRegistry.is_new_cluster",
+    " and self._are_disks_agreed",
+    "",
+    "paxos",
+)
+def test_two_founders_do_not_vouch_for_different_disks_of_the_third(mode):
+    async def script(stage, _):
+        await stage.start(1, 2)
+        await asyncio.sleep(3)
+        with partition(stage, [1], [2]):
+            with partition(stage, [2], [3]):
+                await stage.start(3)
+                await asyncio.sleep(10)
+                has_voted = votes(stage.server(3))
+                stage.server(3).kill(cuts_power=True)
+                erase_disks(stage, 3)
+                stage.forget_connections(3)
+            with partition(stage, [1], [3]):
+                await stage.start(3)
+                await asyncio.sleep(20)
+                assert not (has_voted and votes(stage.server(3))), "two disks have voted as node 3"
+
+    run(script, mode, nodes=3, is_formed=False)
+
+
+@both_modes
 def test_a_founder_that_has_lost_its_database_but_not_its_settings_does_not_start(mode):
     async def script(stage, kv):
         server = stage.server(1)
@@ -270,18 +309,18 @@ def test_a_founder_that_has_lost_its_database_but_not_its_settings_does_not_star
 
 def test_two_waiting_founders_are_removed_together():
     async def script(stage, _):
-        await stage.start(1, 6, 7)
+        await stage.start(1, 8, 9)
         await asyncio.sleep(2)
-        await stage.stop(6, 7)
-        await stage.start(2, 3, 4, 5)
-        await stage.until(lambda: all(votes(stage.server(node)) for node in range(1, 6)))
+        await stage.stop(8, 9)
+        await stage.start(*range(2, 8))
+        await stage.until(lambda: all(votes(stage.server(node)) for node in range(1, 8)))
         stage.server(1).kill()
         async with stage.through(2, timeout=15) as kv:
             await write_kept(kv)
-            await apply(kv, Remove((6, 7)))
-            assert (stage.cluster.map.ids, await read_kept(kv)) == ((1, 2, 3, 4, 5), KEPT)
+            await apply(kv, Remove((8, 9)))
+            assert (stage.cluster.map.ids, await read_kept(kv)) == (tuple(range(1, 8)), KEPT)
 
-    run(script, nodes=7, is_formed=False)
+    run(script, nodes=9, is_formed=False)
 
 
 @both_modes

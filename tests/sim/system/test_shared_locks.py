@@ -202,6 +202,41 @@ def test_a_caller_releases_what_a_task_has_acquired_that_it_started_after_its_fa
     run(script)
 
 
+@pytest.mark.parametrize("loss", ["delete", "release"])
+def test_a_block_learns_of_the_loss_of_a_lock_that_its_helper_has_acquired(loss):
+    async def script(kv):
+        steps = []
+        with pytest.raises(paxoskv.LockLost):  # noqa: PT012
+            async with kv.lock("l", 2) as lock:
+                await lock.release()
+                await in_another_task(lock.acquire)
+                await (kv.delete("l") if loss == "delete" else in_unrelated_task(lock.release))
+                await asyncio.sleep(5)
+                steps.append("worked without the lock")
+        assert not steps
+
+    run(script)
+
+
+def test_a_failed_caller_does_not_free_the_lock_of_a_running_task_that_it_has_started():
+    async def script(kv):
+        async def work():
+            await lock.acquire()
+            await asyncio.sleep(2)
+            return await lock.release()
+
+        lock = kv.lock("l", DAY, timeout=1)
+        await kv.put("l", "taken")
+        with pytest.raises(paxoskv.LockTimeout):
+            await lock.acquire()
+        await kv.delete("l")
+        worker = asyncio.create_task(work())
+        await asyncio.sleep(1)
+        assert (await lock.release(), await worker) == (False, True)
+
+    run(script)
+
+
 async def fail_inside_a_block(kv):
     async def use():
         with contextlib.suppress(paxoskv.BadRequest):
@@ -253,7 +288,7 @@ def test_mocks_of_the_methods_can_be_awaited():
         ("record_success", "self._failed.pop(caller, None)", "pass", release_own, "deliberate release"),
         ("choose_release", "is_by_other=not (", "is_by_other=False and (", release_under_a_block, "went on"),
         ("record_success", "block.attempt = attempt", "pass", reacquire_in_a_block, "second acquisition"),
-        ("exit_block", " and latest.has_caller_ended", "", use_helpers_in_a_block, "running task"),
+        ("_adopt_from_helper", " and latest.has_caller_ended", "", use_helpers_in_a_block, "running task"),
     ],
 )
 def test_a_broken_rule_for_callers_is_caught(where, old, new, script, symptom):
