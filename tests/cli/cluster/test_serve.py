@@ -380,11 +380,13 @@ def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path
 
 
 def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> None:
-    done = program("serve", "--config", str(file), "--node", "1", "--listen-client", "192.0.2.1:1")
+    done = program("serve", "--config", str(file), "--node", "1", "--listen-client", "192.0.2.1:1", "--insecure")
     assert done.returncode == 2
     assert b"client port 192.0.2.1:1" in (done.stderr)
     assert b"--listen-client" in done.stderr
-    done = program("serve", "--config", str(file), "--node", "1", "--listen-client", "no-such-host.invalid:1")
+    done = program(
+        "serve", "--config", str(file), "--node", "1", "--listen-client", "no-such-host.invalid:1", "--insecure"
+    )
     assert done.returncode == 2
     assert b"cannot be listened on: Unknown error" not in done.stderr
     assert b"client port no-such-host.invalid:1" in done.stderr
