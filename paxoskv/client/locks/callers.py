@@ -7,8 +7,9 @@ of the caller that got it. Hence two rules:
 1. After a caller's attempt has failed, its next release ends only an acquisition of its own, and never that of a block.
 2. A `with` block releases only its own acquisition, and learns if another caller has released that.
 
-A task that a caller starts inherits its context, and so does `asyncio.to_thread`. Such a helper acts for the block in
-which it was started, and one that was started after a failed attempt, and has ended, has tried again for the caller.
+A task that a caller starts inherits its context. Such a helper may release the lock of the block in which it was
+started. Once it has ended, what it has acquired belongs to that block, or to the caller after whose failed attempt it
+was started. The end of a job in a thread pool cannot be seen reliably, so a lock that such a job leaves behind stays.
 
 The caller is whoever calls the method, not whoever runs the coroutine: `asyncio.wait_for` on Python 3.11, `shield` and
 `create_task` run it in another task. So the methods are plain functions that identify the caller and return a
@@ -157,7 +158,7 @@ class Callers:
         blocks = [block for block in self._blocks.copy() if block.attempt is attempt]
         is_retry = failed is not None and attempt.follows == weakref.ref(failed) and attempt.has_caller_ended
         is_own = attempt.is_by(caller) or is_retry
-        if failed is not None and (blocks or not is_own):
+        if failed is not None and not is_retry and (blocks or not is_own):
             if is_in_use:
                 log_mistake(
                     f"{shown} was not released: this caller's last attempt has failed, and the same object is in use "

@@ -71,6 +71,12 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
     missing = {node for nodes in lost_sets for node in nodes}.difference(working)
     down = missing.intersection([each.node for each in view.reports if each.state == DOWN])
     without_data = missing & view.without_data()
+    if is_forming(view) and without_data and not down:
+        return (
+            f"The nodes disagree about the disk of {name_nodes(without_data)}, and no other has ever voted. If this "
+            "cluster has never served, stop all nodes, rename all data directories, and start again. Otherwise keep "
+            "the directories, and see docs/guides/recover.md in the paxoskv source."
+        )
     if not all([is_majority(nodes, set(nodes) - without_data) for nodes in lost_sets]):
         return (
             f"Start {name_nodes(without_data)} on the latest data directories, if these still exist. Otherwise too few "
@@ -79,7 +85,7 @@ def advise_on_outage(view: View, working: Collection[int]) -> str:
         )
     if is_forming(view) and (down or not any([each.state == REFUSED for each in view.reports])):
         step = f"Start {name_nodes(down)}" if down else "Check the links between the nodes"
-        return f"{step}. No node that answers has data. If this is a new cluster, all its nodes must connect once."
+        return f"{step}. No node that answers has data. If this is a new cluster, all its nodes must run together once."
     if down:
         return (
             f"Start or reconnect {name_nodes(down)}. If that fails, keep all data directories, and see {_TROUBLESHOOT}."

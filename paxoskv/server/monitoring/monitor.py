@@ -209,11 +209,11 @@ class Monitor:
     def _check_joining(self) -> None:
         if not self._logged_joining and not self._peers.refusal():
             self._logged_joining = True
-            end = "copied the data" if self._storage.membership.joins_by_copy else "one that knows its disk"
+            end = "copied the data" if self._storage.membership.joins_by_copy else "met one that knows its disk"
             self._log.info(
                 "joining",
                 unmet=format_nodes(self._peers.registry.unmet),
-                effect=f"this node does not vote until it has contacted all peers or {end}",
+                effect=f"this node does not vote until all peers have agreed on their disks, or it has {end}",
             )
         unmet = self._peers.awaited_founders()
         if unmet is not None and self._peers.reachable_voters() and not self._peers.refusal():

@@ -293,6 +293,24 @@ def test_two_founders_do_not_vouch_for_different_disks_of_the_third(mode):
     run(script, mode, nodes=3, is_formed=False)
 
 
+def test_health_tells_how_to_start_again_if_a_disk_was_lost_before_the_first_vote():
+    async def script(stage, _):
+        await stage.start(1, 3)
+        await asyncio.sleep(1)
+        stage.server(3).kill()
+        erase_disks(stage, 3)
+        await stage.start(2, 3)
+        await asyncio.sleep(10)
+        surveyed, _ = await findings_through(stage, 1, 2, 3)
+        assert "disagree about the disk of node 3" in surveyed[0].remedy
+        await stage.stop(1, 2, 3)
+        erase_disks(stage, 1, 2, 3)
+        await stage.start(1, 2, 3)
+        await stage.until(stage.cluster.has_formed)
+
+    run(script, is_formed=False)
+
+
 @both_modes
 def test_a_founder_that_has_lost_its_database_but_not_its_settings_does_not_start(mode):
     async def script(stage, kv):
