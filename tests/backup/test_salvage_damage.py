@@ -14,6 +14,7 @@ from compat.release import FIRST, MODES, SECOND, unpack_data
 from harness.backups import read_backup, run
 from harness.mutants import Mutant, planted
 from harness.processes import running_cluster
+from harness.waiting import eventually
 
 from paxoskv.backup.merge import Merge
 from paxoskv.backup.rescue import Damage
@@ -177,12 +178,19 @@ def test_a_stale_row_is_noticed_in_a_large_database_and_beside_a_damaged_row(mod
         report = json.loads(run(None, "salvage", *directories, "-o", out, "--skip-damaged", "--json").stdout)
         return read_backup(out)[0][b"stale"][0], report["uncertain_slots"]
 
+    def checkpointed_row():
+        """A Raft follower may apply a write only after the next command has begun."""
+        run(cluster, "compact")
+        return execute(1, "SELECT crc, record FROM records WHERE key = ?", b"stale")
+
     with running_cluster(tmp_path, 2, mode=mode) as cluster:
-        for words in ("put damaged value", "put stale 1", "compact"):
+        for words in ("put damaged value", "put stale 1"):
             run(cluster, *words.split())
-        [old] = execute(1, "SELECT crc, record FROM records WHERE key = ?", b"stale")
-        for words in ("put stale 10", "put damaged again", "compact", "incr stale"):
+        [old] = eventually(checkpointed_row)
+        for words in ("put damaged again", "put stale 10"):
             run(cluster, *words.split())
+        eventually(lambda: checkpointed_row() != [old])
+        run(cluster, "incr", "stale")
         assert [cluster.stop(node) for node in (1, 2)] == [0, 0]
     execute(1, "UPDATE records SET crc = ?, record = ? WHERE key = ?", *old, b"stale")
     monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", 0)
