@@ -6,6 +6,7 @@ import contextlib
 import pytest
 from harness.coordination_guide import BLOCKS, Application, check_promises_under_faults
 
+import paxoskv
 from paxoskv.testing import simulate
 from sim.system.scripted import run
 
@@ -38,6 +39,15 @@ def test_the_long_lived_examples_go_on_after_outages_when_the_job_uses_the_store
     recipes = {}
     exec("\n".join(BLOCKS), recipes)
 
+    async def follow_routes(kv, routes):
+        """The example gives up if it gets no first state within 30 s, and random faults can last that long."""
+        while True:
+            try:
+                return await recipes["follow_routes"](kv, routes.append, lambda is_current: None)
+            except paxoskv.Unavailable:
+                if routes or not faults:
+                    raise
+
     async def scenario(cluster):
         settings, addresses, routes = [], {}, []
         async with cluster.connect() as kv:
@@ -46,7 +56,7 @@ def test_the_long_lived_examples_go_on_after_outages_when_the_job_uses_the_store
                 recipes["announce"](kv, "own", "here:80"),
                 recipes["track"](kv, addresses),
                 recipes["follow_settings"](kv, settings.append),
-                recipes["follow_routes"](kv, routes.append, lambda is_current: None),
+                follow_routes(kv, routes),
             ]
             tasks = [asyncio.create_task(work) for work in works]
             for victims, outage_s in [((1, 2), 7), ((1, 2, 3), 25)]:

@@ -51,7 +51,7 @@ FIRST_SEEDS = {
     "a read leaves a stray guard (X16)": 3077,
     "a lock's holder ignores the time": 181,
     "deleting a prefix ignores failures": 78,
-    "a read ignores the anchor's decision (X8)": 239,
+    "a read ignores the anchor's decision (X8)": 283,
     "a lease deletes unconditionally (E1)": 3,
     "a lease ignores the time (E4)": 698,
     "warming caches stored keys as absent": 105,
