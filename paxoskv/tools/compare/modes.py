@@ -93,7 +93,8 @@ class Mode(System):
             if self.layout.links is not None and peer != number:
                 relay = self.layout.links.between(number, peer, port)
                 command += ["--peer-route", f"127.0.0.1:{port}", f"127.0.0.1:{relay}"]
-        return command, self.environment
+        # Other addresses than loopback's are those of a private network, and no earlier cluster has had these ports.
+        return command, {"PAXOSKV_INSECURE": "1", "PAXOSKV_FOUND_AT_ONCE": "1", **self.environment}
 
     def is_serving(self, number: int) -> bool:
         return processes.answers_redis(self._clients[number - 1], self.layout.address(number))
