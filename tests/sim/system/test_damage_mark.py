@@ -173,7 +173,7 @@ def test_a_mark_for_real_damage_survives_every_start(mode):
             stage.server(3).start()
             await asyncio.sleep(2)
             assert (marked(stage), stage.server(3).is_running) == ([3], False)
-        assert stage.log(3).count("mark kept") == 2
+        assert stage.log(3).count('event="mark kept"') == 2
 
     run(script, mode)
 

@@ -75,10 +75,19 @@ def test_transactions_turn_on_only_with_the_last_upgrade(older, mode):
     assert upgrade_last_node(older, mode) == [[], [], [1, 2, 3]]
 
 
-@pytest.mark.parametrize("mutant", [IGNORES_CAPABILITIES, IGNORES_ABSENT_MEMBER], ids=str)
-def test_a_mutant_turns_them_on_too_early(older, mutant):
-    with planted(mutant):
+def test_a_mutant_turns_them_on_too_early(older):
+    with planted(IGNORES_ABSENT_MEMBER):
         assert upgrade_last_node(older, "paxos")[1] == [1, 2]
+
+
+def test_a_mutant_turns_them_on_and_locks_the_older_node_out(older):
+    async def script(stage, _):
+        await stage.start(1, 2, 3)
+        await stage.until(lambda: enabled_on(stage) == [1, 2])
+
+    older.add(3)
+    with planted(IGNORES_CAPABILITIES):
+        run(script, is_formed=False)
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])

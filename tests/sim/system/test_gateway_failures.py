@@ -111,7 +111,8 @@ def test_a_failed_node_delays_an_http_lock_at_most_twice_as_long_as_a_python_loc
 
     run(by_python)
     run(by_http)
-    assert delays_s["http"] < min(2 * (delays_s["python"] + HOP_S), TRANSACTION_BOUND_S), delays_s
+    # The Python run may happen to need nothing from the failed node, while the other run waits for one hedge.
+    assert delays_s["http"] < min(2 * (max(delays_s["python"], HOP_S) + HOP_S), TRANSACTION_BOUND_S), delays_s
 
 
 @rules.catches("pause", "not noticed", "gateway.service:Gateway._start", "self.host.resources.pauses.start()", "pass")

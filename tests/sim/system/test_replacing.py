@@ -64,6 +64,7 @@ def test_join_supersedes_the_database_of_a_start_under_the_lost_id(mode):
         await kv.put("k", "v")
         server.kill()
         server.drive.discard_database()
+        server.drive.files.clear()
         server.start()
         await asyncio.sleep(3)
         server.kill()

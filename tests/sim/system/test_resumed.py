@@ -249,7 +249,7 @@ def test_a_forwarded_write_does_not_reach_the_engine_of_a_resumed_node(mode):
 
         for node in (1, 2, 3):
             observe(node)
-        for _ in range(30):  # Contention makes Paxos nodes forward.
+        for _ in range(32):  # Contention makes Paxos nodes forward.
             for line in lines:
                 line.write("hot")
             await asyncio.sleep(0.002)
