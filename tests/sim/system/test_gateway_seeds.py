@@ -157,7 +157,7 @@ MUTANTS = [
             "an unknown outcome is definite", "G2", "paxoskv.gateway.relay:result_of", "not error.definite", "False"
         ),
         "illegal",
-        94,
+        296,
     ),
     (
         Mutant(
