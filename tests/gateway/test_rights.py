@@ -24,7 +24,7 @@ def change_user(cluster):
     with NativeConnection(cluster.config.node(1).client) as admin:
         admin.call(users.ADD, users.UserChange("root", "pw", Rights(admin=True)))
         admin.call(users.LOGIN, ("root", "pw"))
-        admin.call(users.ADD, users.UserChange("app", "pw", OWN))
+        admin.call(users.ADD, users.UserChange("app", "pw", OWN, scripts=True))
         yield lambda call, *rights: admin.call(call, users.UserChange("app", "", *rights))
 
 

@@ -130,7 +130,7 @@ def running_nodes(
             monkeypatch.setenv("PAXOSKV_USER", "root")
             monkeypatch.setenv("PAXOSKV_PASSWORD", "root's password")
             wait_for_login(cluster, "root")
-            run(cluster, "user", "add", "app", "--read", "app/", "--write", "app/", stdin="app's password")
+            run(cluster, "user", "add", "app", "--read", "app/", "--write", "app/", "--scripts", stdin="app's password")
             wait_for_login(cluster, "app")
         yield cluster
 

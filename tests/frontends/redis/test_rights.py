@@ -29,7 +29,7 @@ def address(tmp_path_factory):
     with node_in_thread(tmp_path_factory.mktemp("node")) as (_, address):
         with NativeConnection(address) as connection:
             for name, rights in USERS.items():
-                connection.call(users.ADD, users.UserChange(name, "pw", rights))
+                connection.call(users.ADD, users.UserChange(name, "pw", rights, scripts=True))
                 connection.call(users.LOGIN, ("root", "pw"))
         start_script_worker(address[1], username="root", password="pw")
         yield address
