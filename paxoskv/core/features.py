@@ -2,6 +2,7 @@
 
 from typing import Final
 
+CHECKED_READS: Final = "checked-reads"
 CLUSTER_MAP: Final = "cluster-map"
 GROUPED_RESENDS: Final = "grouped-resends"
 REPLICA_CHECKSUMS: Final = "replica-checksums"
@@ -20,6 +21,7 @@ BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 """The features of every release that has features. A new node may enable them before it has met its peers."""
 ALL: Final = (
     *BASELINE,
+    CHECKED_READS,
     GROUPED_RESENDS,
     REPLICA_CHECKSUMS,
     SCRIPT_RIGHTS,

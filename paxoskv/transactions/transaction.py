@@ -9,6 +9,7 @@ from paxoskv.core import errors
 from paxoskv.core.guard_operations import Receipt, Write
 from paxoskv.core.operations import Operation
 from paxoskv.core.result_table import OUTCOME_BYTES_MAX
+from paxoskv.core.stamps import Seen
 from paxoskv.transactions.caller import Caller
 
 _SPLIT: Final = "split it into smaller ones"
@@ -90,6 +91,12 @@ class Transaction:
     """The keys that the evaluation may write, for which a group reserves versions."""
     caller: Caller | None = None
     """The connection of a native client."""
+    checks: Mapping[bytes, Seen] = field(default_factory=dict)
+    """What earlier reads have found, which must not have changed once all locks are held.
+
+    These keys need not be among `keys`. Otherwise the outcome is CONDITION_FAILED, without an evaluation. For a key that
+    is among them, the version 0 only requires it to be absent now.
+    """
 
     def stored_form(self, outcome: Outcome) -> bytes:
         """Return what the result table keeps of an outcome (X10)."""
