@@ -105,7 +105,7 @@ async def _command(streams: Streams, *words: str) -> None:
     reader, writer = streams
     writer.write(_encode(*words))
     reply = await reader.readline()
-    if not reply or reply.startswith((b"-TRYAGAIN", b"-UNKNOWN", b"-CLUSTERDOWN")):
+    if not reply or reply.startswith((b"-OVERLOADED", b"-UNKNOWN", b"-UNAVAILABLE")):
         raise ConnectionError(reply.decode())
     if reply != b"+OK\r\n":
         raise Violation(f"Redis {words[0]} was answered with {reply!r}")

@@ -55,7 +55,7 @@ def early(tmp_path_factory):
 
 def test_a_gateway_without_its_cluster_gives_definite_errors_and_serves_once_that_is_up(early):
     for error in early.redis_errors:
-        assert isinstance(error, redis.exceptions.ClusterDownError)
+        assert str(error).startswith("UNAVAILABLE ")
         assert "no node could be reached" in str(error)
     for reply in early.http_errors:
         assert reply.error == (503, "unavailable", True)

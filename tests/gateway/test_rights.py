@@ -163,7 +163,7 @@ def test_callers_and_the_log_are_told_that_the_cluster_refuses_the_gateways_logi
         contextlib.closing(Api(api_address)) as api,
     ):
         eventually(lambda: 'event="cluster not usable" error=authentication-failed' in gateway.log)
-        with pytest.raises(redis.exceptions.ClusterDownError, match=words):
+        with pytest.raises(redis.ResponseError, match=f"^UNAVAILABLE .*{words}"):
             client.incr("own/a")
         for line in ("POST incr/own/a", "GET kv/own/a?changed_from=0", "GET keys", "POST lock/own/lock"):
             reply = api(line)

@@ -29,6 +29,6 @@ def test_bulk_reads_fail_another_callers_writes_only_through_the_same_gateway(is
             await asyncio.sleep(0.02)
             replies += await other.pipeline("INCR n", "GET n")
         errors = [reply.split()[0] for reply in replies if str(reply).startswith("-")]
-        assert errors[:2] == (["-UNKNOWN", "-CLUSTERDOWN"] if is_shared else [])
+        assert errors[:2] == (["-UNKNOWN", "-UNAVAILABLE"] if is_shared else [])
 
     run(script)

@@ -1,7 +1,6 @@
 """The Redis API on a real socket, with an in-memory engine whose results a test can delay or replace."""
 
 import asyncio
-import contextlib
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -192,8 +191,12 @@ def start_script_worker(port, **options):
     """Make a real node start its worker. On a loaded machine, the first script can time out meanwhile."""
 
     def has_worker():
-        with contextlib.suppress(redis.exceptions.TryAgainError):
+        try:
             return client.eval("return 1", 0)
+        except redis.ResponseError as error:
+            if not str(error).startswith("OVERLOADED "):
+                raise
+            return False
 
     with redis.Redis(port=port, **options) as client:
         eventually(has_worker)

@@ -11,6 +11,7 @@ import pytest
 import redis
 from harness.downloads import cached, check
 from harness.manual import REPOSITORY
+from harness.redis_server import start_script_worker
 from harness.waiting import eventually
 from libraries.catalog import DEBIAN_PACKAGES, NPM_LOCK, PROGRAMS, REQUIREMENTS
 
@@ -115,9 +116,8 @@ def real_port(tmp_path_factory):
 def gateway_port(cluster):
     """The Redis port of a gateway that is ready for scripts, in front of a cluster without keys."""
     port = cluster.gateways[0].redis.port
+    start_script_worker(port, host="127.0.0.1")
     with redis.Redis("127.0.0.1", port) as client:
-        # On a busy machine, the first script can time out while the gateway starts its Lua worker.
-        eventually(lambda: answers(lambda: client.eval("return 1", 0), unless=redis.exceptions.TryAgainError))
         client.flushall()
     return port
 

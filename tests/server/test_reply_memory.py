@@ -143,7 +143,7 @@ def test_large_redis_reads_are_refused(served):
     served.redis(*[f"SET long{number:01000} 1" for number in range(5)])
     with served.filled():
         for command in "GET k", "GETRANGE k 0 -1", "MGET k k", "KEYS *", "SCAN 0", "COMMAND", f"ECHO {0:05000}":
-            assert served.redis(*[command] * 3) == "-TRYAGAIN", command
+            assert served.redis(*[command] * 3) == "-OVERLOADED", command
         assert (served.redis("STRLEN k"), served.redis("PING")) == (":100000", "+PONG")
 
 
@@ -185,7 +185,7 @@ def test_a_redis_reply_counts_while_it_is_built(served):
     with served.filled(0.99), NativeConnection(served.address) as redis:
         redis.socket.sendall(b"MGET k" + b" absent" * 1000 + f"\r\nECHO {0:020000}\r\n".encode())
         # The second reply waits for the first, and has taken the remaining room.
-        assert redis.input.readline().startswith(b"-TRYAGAIN")
+        assert redis.input.readline().startswith(b"-OVERLOADED")
 
 
 def test_a_partly_sent_reply_counts_in_full_until_it_is_read(served):

@@ -24,7 +24,7 @@ def check_command(session: Session, spec: Command) -> None:
         if access.awaits_first_user and session.host.access.has_current_users:
             raise CommandError(f"DENIED {NO_USERS_YET}")
         if access.awaits_first_user or not session.host.access.knows_users:
-            raise CommandError("CLUSTERDOWN the node has not read the cluster's users yet; use another one")
+            raise CommandError("UNAVAILABLE the node has not read the cluster's users yet; use another one")
         raise CommandError("NOAUTH Authentication required.")
     if not access.is_admin and ("admin" in spec.flags or spec.name in _ADMIN_ONLY):
         raise CommandError(f"NOPERM the '{spec.name}' command needs the admin right")

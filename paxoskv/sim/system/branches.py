@@ -109,8 +109,8 @@ _BOTH_MODES: Final = (
     "watch event",
     "redis transaction",
     "redis watch conflict",
-    "redis error TRYAGAIN",
-    "redis error CLUSTERDOWN",
+    "redis error OVERLOADED",
+    "redis error UNAVAILABLE",
 )
 RARE_BRANCHES: Final = {
     "paxos": (*_BOTH_MODES, "preemptions", "takeovers", "repaired", "fenced_requests", "sync_disputes", "purged_keys"),

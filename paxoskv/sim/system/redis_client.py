@@ -15,7 +15,7 @@ from paxoskv.sim.workload import Request, Workload
 _KEY_PREFIX: Final = b"redis/"
 _CONNECT_S: Final = 0.5
 _REPLY_S: Final = 6.0
-_DEFINITE_ERRORS: Final = (b"TRYAGAIN", b"CLUSTERDOWN")
+_DEFINITE_ERRORS: Final = (b"OVERLOADED", b"UNAVAILABLE")
 _PIPELINES: Final = (1, 1, 2, 6)
 
 Command = list[bytes]

@@ -101,7 +101,7 @@ async def test_without_transactions_a_script_that_loses_every_conflict_fails_def
         host.ahead_s += 1
 
     host.judge = interfere
-    with pytest.raises(redis.exceptions.TryAgainError, match="nothing was changed"):
+    with pytest.raises(redis.ResponseError, match=r"^OVERLOADED .*nothing was changed"):
         await client.eval("return redis.call('set', KEYS[1], redis.call('get', KEYS[1]) + 1)", 1, "k")
     assert host.values[b"k"][0] == b"0"
 
@@ -122,7 +122,7 @@ async def test_only_a_script_that_deletes_waits_for_earlier_commands(server, cli
 async def test_a_worker_that_cannot_start_is_tried_again_for_the_next_script(client, monkeypatch, tmp_path):
     with monkeypatch.context() as patch:
         patch.setattr(process.sys, "executable", str(tmp_path / "missing"))
-        with pytest.raises(redis.exceptions.TryAgainError, match="cannot start the script worker"):
+        with pytest.raises(redis.ResponseError, match=r"^OVERLOADED .*cannot start the script worker"):
             await client.eval("return 1", 0)
     assert await client.eval("return 1", 0) == 1
 

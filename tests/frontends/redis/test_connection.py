@@ -55,7 +55,7 @@ async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(se
     last.write(bytes(50_000) + b"\r\n")
     assert await last_reader.readline() == b"+OK\r\n"
     server.host.release()
-    assert await stale_reader.read() == f":1\r\n-TRYAGAIN {unfinished.reason}\r\n:2\r\n+OK\r\n".encode()
+    assert await stale_reader.read() == f":1\r\n-OVERLOADED {unfinished.reason}\r\n:2\r\n+OK\r\n".encode()
     assert server.host.values.keys() == {b"k", b"v"}
     assert unfinished.bytes == 0
 
@@ -560,17 +560,17 @@ def failing(status: int, key: bytes) -> Judge:
 @pytest.mark.parametrize(
     ("status", "command", "code"),
     [
-        (errors.Unavailable.status, b"SET bad 1", b"CLUSTERDOWN"),
-        (errors.Overloaded.status, b"INCR bad", b"TRYAGAIN"),
-        (errors.ShuttingDown.status, b"GET bad", b"TRYAGAIN"),
+        (errors.Unavailable.status, b"SET bad 1", b"UNAVAILABLE"),
+        (errors.Overloaded.status, b"INCR bad", b"OVERLOADED"),
+        (errors.ShuttingDown.status, b"GET bad", b"OVERLOADED"),
         (errors.OutcomeUnknown.status, b"INCR bad", b"UNKNOWN"),
-        (errors.Unavailable.status, b"MGET a bad", b"CLUSTERDOWN"),
-        (errors.Unavailable.status, b"EXISTS a bad", b"CLUSTERDOWN"),
+        (errors.Unavailable.status, b"MGET a bad", b"UNAVAILABLE"),
+        (errors.Unavailable.status, b"EXISTS a bad", b"UNAVAILABLE"),
         # These commands were partly applied.
         (errors.Unavailable.status, b"MSET a 1 bad 1", b"UNKNOWN"),
         (errors.Overloaded.status, b"DEL full bad", b"UNKNOWN"),
-        (errors.Overloaded.status, b"DEL a bad", b"TRYAGAIN"),
-        (errors.Overloaded.status, b"MSET bad 1", b"TRYAGAIN"),
+        (errors.Overloaded.status, b"DEL a bad", b"OVERLOADED"),
+        (errors.Overloaded.status, b"MSET bad 1", b"OVERLOADED"),
     ],
 )
 async def test_the_error_code_tells_whether_a_write_may_have_applied(
@@ -929,11 +929,11 @@ async def test_the_fair_queue_advances_without_results(server: Server) -> None:
     assert [int(operation.key.partition(b"/")[0]) for operation in server.host.held[::100]] == list(range(20))
 
 
-async def test_queued_commands_get_tryagain_at_shutdown(server: Server) -> None:
+async def test_queued_commands_get_overloaded_at_shutdown(server: Server) -> None:
     readers = await send_pipelines(server, 8)
     server.host.stopping = True
     server.connections[-1].leave()
-    assert (await readers[-1].read()).count(b"-TRYAGAIN") == 100
+    assert (await readers[-1].read()).count(b"-OVERLOADED") == 100
 
 
 def resp(*words: bytes) -> bytes:

@@ -73,7 +73,7 @@ def test_pipelined_writes_keep_their_order_on_a_key_that_transactions_lock(mode)
 
 @pytest.mark.interpreted
 @both_modes
-def test_an_overtaken_write_fails_with_tryagain(mode):
+def test_an_overtaken_write_fails_with_overloaded(mode):
     async def script(stage, writer, locker, _):
         release = await begin_held(stage, locker, "SET log x", "SET other x")
         layer = node_of(stage, 1).driver.transactions
@@ -93,7 +93,7 @@ def test_an_overtaken_write_fails_with_tryagain(mode):
         assert await locker.transact("APPEND log y", "SET other y") == [2, "+OK"]
         await asyncio.sleep(0.02)
         writer.send("APPEND log 2")
-        assert (await writer.read()).startswith("-TRYAGAIN a later write overtook this one")
+        assert (await writer.read()).startswith("-OVERLOADED a later write overtook this one")
         assert await writer.read() == 3
         assert await writer("GET log") == ["xy2"]
 
@@ -128,7 +128,7 @@ def test_an_interrupted_exec_leaves_no_lock_or_task(mode, interruption):
         node = node_of(stage, 2)
         release = await begin_held(stage, client, "SET a 1", "SET b 1")
         if interruption == "stuck worker":
-            assert (await client.read()).startswith("-TRYAGAIN")
+            assert (await client.read()).startswith("-OVERLOADED")
         elif interruption == "disconnect":
             client.writer.transport.abort()
         else:
@@ -295,7 +295,7 @@ def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quoru
         await asyncio.gather(*map(write, clients))
 
     run_with_clients(script, mode)
-    assert {reply.split()[0] for reply in replies} - {"-UNKNOWN"} == {"+OK", "-TRYAGAIN"}
+    assert {reply.split()[0] for reply in replies} - {"-UNKNOWN"} == {"+OK", "-OVERLOADED"}
 
 
 EXPIRY_KEPT = Mutant(

@@ -51,7 +51,7 @@ def test_a_script_or_transaction_counts_once_whatever_its_steps(mode):
         assert await send(f"{SCRIPT};{TRANSACTION}") == {"script ok": 1, "transaction ok": 1}
         deferred = "SET other 1;EVAL \"return redis.call('del', KEYS[1])\" 1 k"
         assert await send(deferred) == {"put ok": 1, "script ok": 1}
-        assert await send("EVAL \"return {err='CLUSTERDOWN made up'}\" 0") == {"script ok": 1}
+        assert await send("EVAL \"return {err='UNAVAILABLE made up'}\" 0") == {"script ok": 1}
         assert await send('EVAL "while true do end" 0') == {"script bad-request": 1}
         with stage.killed(2, 3):
             await asyncio.sleep(3)
@@ -75,7 +75,7 @@ def test_failures_of_the_executor_and_its_worker_are_counted(mode, monkeypatch):
 
         monkeypatch.setattr(worker, "evaluate", killed)
         assert await send(TRANSACTION) == {"transaction overloaded": 1}
-        assert b"-TRYAGAIN the script worker exited" in send.replies
+        assert b"-OVERLOADED the script worker exited" in send.replies
         monkeypatch.setattr(executor, "_QUEUED_BYTES_MAX", 0)
         assert await send(SCRIPT) == {"script overloaded": 1}
         assert b"too many scripts" in send.replies
@@ -98,7 +98,7 @@ def test_redis_commands_that_never_become_operations_are_counted(mode, monkeypat
             assert await send("GET k") == {"command shutting-down": 1}
         dispatcher.access.install(None)
         assert await send("GET k;AUTH user password") == {"command unavailable": 1, "login unavailable": 1}
-        assert send.replies.count(b"-CLUSTERDOWN the node has not read the cluster's users") == 2
+        assert send.replies.count(b"-UNAVAILABLE the node has not read the cluster's users") == 2
         dispatcher.resources.clients_max = 0
         assert await send("GET k") == {"connection overloaded": 1}
 

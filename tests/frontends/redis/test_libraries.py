@@ -110,7 +110,7 @@ def test_a_default_pipeline_holds_a_thousand_keys_and_names_the_remedy_for_more(
             return fill(1000, "old") == [True] * 1000
         except redis.ResponseError as error:
             # A busy machine can need more than a command's three seconds. These writes are safe to repeat.
-            if not (isinstance(error, redis.exceptions.TryAgainError) or str(error).startswith("UNKNOWN ")):
+            if not str(error).startswith(("OVERLOADED ", "UNKNOWN ")):
                 raise
             raise AssertionError(error) from error
 

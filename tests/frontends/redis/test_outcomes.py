@@ -18,7 +18,7 @@ QUORUM_TIMEOUT = Result(errors.Unavailable.status, b"no majority answered this s
 
 def test_a_partial_flush_is_not_a_definite_failure() -> None:
     flush = _Flush(None)
-    assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-CLUSTERDOWN no majority")
+    assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-UNAVAILABLE no majority")
     flush.deleted = 1
     assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-UNKNOWN only some of the keys were changed")
 

@@ -284,7 +284,7 @@ def test_a_command_may_have_very_many_keys(redis_client: redis.Redis) -> None:
     assert redis_client.dbsize() == 0
 
 
-DEFINITE = redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError
+DEFINITE = "UNAVAILABLE ", "OVERLOADED "
 
 
 class CountingRelay:
@@ -345,9 +345,9 @@ def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
                 read = pool.submit(client.get, "n")
                 with pytest.raises(redis.ResponseError) as caught:
                     client.incr("n")
-            assert isinstance(caught.value, DEFINITE) or str(caught.value).startswith("UNKNOWN ")
+            assert str(caught.value).startswith((*DEFINITE, "UNKNOWN "))
             assert relay.sent == 2
-            assert isinstance(read.exception(), DEFINITE)
+            assert str(read.exception()).startswith(DEFINITE)
             assert client.ping()
 
 

@@ -77,7 +77,7 @@ def test_a_node_that_could_have_missed_a_denial_runs_no_script(mode):
         async with connect(stage, 1, "AUTH root pw") as client:
             with stage.killed(2, 3):
                 await asyncio.sleep(11)
-                assert (await client(EVAL))[0].startswith("-CLUSTERDOWN")
+                assert (await client(EVAL))[0].startswith("-UNAVAILABLE")
 
     run(script, mode)
 
@@ -128,7 +128,7 @@ def test_an_empty_node_says_nothing_about_users_until_it_has_met_its_cluster(mod
         first.start()
         await asyncio.sleep(1)
         async with connect(stage, 1) as client:
-            assert {reply.split()[0] for reply in await client(*logins, EVAL)} == {"-CLUSTERDOWN"}
+            assert {reply.split()[0] for reply in await client(*logins, EVAL)} == {"-UNAVAILABLE"}
         for server in others:
             server.start()
         await asyncio.sleep(3)

@@ -14,7 +14,7 @@ async def test_only_commands_that_need_the_time_are_refused(server):
     reader, writer = await server.connect()
     for command in (b"SET k v EX 5", b"SETEX k 5 v", b"GETEX k PX 5", b"EXPIRE k 5", b"TTL k", b"TIME"):
         writer.write(command + b"\r\n")
-        assert (await reader.readline()).startswith(b"-CLUSTERDOWN"), command
+        assert (await reader.readline()).startswith(b"-UNAVAILABLE"), command
     assert not server.host.values
     writer.write(b"SET k v EXAT 9000000000\r\nEXPIRETIME k\r\n")
     assert [await reader.readline(), await reader.readline()] == [b"+OK\r\n", b":9000000000\r\n"]
@@ -23,7 +23,7 @@ async def test_only_commands_that_need_the_time_are_refused(server):
 async def test_a_transaction_does_not_commit_without_its_ttl(server):
     reader, writer = await server.connect()
     writer.write(b"MULTI\r\nINCR k\r\nEXPIRE k 5\r\nEXEC\r\n")
-    assert [await reader.readline() for _ in range(4)][-1].startswith(b"-CLUSTERDOWN")
+    assert [await reader.readline() for _ in range(4)][-1].startswith(b"-UNAVAILABLE")
     assert not server.host.values
 
 

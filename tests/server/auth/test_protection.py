@@ -85,7 +85,7 @@ def test_until_the_first_user_exists_a_node_serves_only_its_own_machine(protecte
 def test_a_node_that_has_not_met_its_cluster_does_not_claim_that_there_are_no_users(protected):
     async def script(stage, _):
         await stage.start(1)
-        assert (await stage.redis(1, "GET key"))[0].startswith("-CLUSTERDOWN")
+        assert (await stage.redis(1, "GET key"))[0].startswith("-UNAVAILABLE")
 
     run(script, is_formed=False)
 

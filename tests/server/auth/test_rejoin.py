@@ -323,7 +323,7 @@ async def test_an_empty_node_that_its_peers_refuse_does_not_claim_that_there_are
             client = redis.asyncio.Redis(
                 host="127.0.0.1", port=own.client.port, username="root", password="pw", protocol=protocol, **tls
             )
-            with pytest.raises(redis.exceptions.ClusterDownError, match="cluster's users"):
+            with pytest.raises(redis.ResponseError, match=r"^UNAVAILABLE .*cluster's users"):
                 async with client:
                     await client.ping()
 

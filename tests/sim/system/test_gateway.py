@@ -439,7 +439,7 @@ def test_a_program_that_has_no_time_left_for_its_commit_fails_definitely():
     async def script(stage, kv):
         gateway, redis = await connect(stage)
         with at_first_evaluation(lambda: gateway.loop.pause(3.9)):
-            assert (await redis.call(*PROGRAMS["multi"])).startswith("-TRYAGAIN")
+            assert (await redis.call(*PROGRAMS["multi"])).startswith("-OVERLOADED")
         assert (await kv.get("a")).value is None
 
     run(script)

@@ -132,7 +132,7 @@ def test_a_gateway_refuses_writes_that_have_outlived_their_timeout_in_its_pause(
         redis = await Redis.open(gateway.redis_address)
         gateway.loop.pause(3.5)
         await write_each("old")
-        assert str(await redis.call("INCR n")).startswith("-TRYAGAIN")
+        assert str(await redis.call("INCR n")).startswith("-OVERLOADED")
         assert await written("old") == []
         await write_each("fresh")
         assert await written("fresh") == list(WRITES)
@@ -148,7 +148,7 @@ def test_a_gateway_starts_before_its_cluster_and_gives_definite_errors_until_tha
         redis = await Redis.open(gateway.redis_address)
         assert await redis.call("PING") == "PONG"
         refusals = await redis.pipeline("INCR n", "GET a", "MSET b 1 c 1")
-        assert {reply.split()[0] for reply in refusals} <= {"-CLUSTERDOWN", "-TRYAGAIN"}, refusals
+        assert {reply.split()[0] for reply in refusals} <= {"-UNAVAILABLE", "-OVERLOADED"}, refusals
         for line in ("GET health", "POST incr/n?timeout=1", "POST lock/lock?wait=1"):
             assert (await http(gateway.api_address, line))[0] == 503, line
         await stage.start(1, 2, 3)

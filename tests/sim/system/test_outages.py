@@ -72,10 +72,10 @@ def test_no_reply_takes_much_longer_than_a_timeout_and_no_refused_write_runs(hos
             assert reading.done()
         replies = reading.result()
         assert max(wait for _, wait in replies) < SLOWEST_S
-        assert {reply.split()[0] for reply, _ in replies} <= {"-CLUSTERDOWN", "-TRYAGAIN"}
+        assert {reply.split()[0] for reply, _ in replies} <= {"-UNAVAILABLE", "-OVERLOADED"}
         await asyncio.sleep(2)
         assert await redis.call("DBSIZE") == 0
-        assert not str(await redis.call(*commands_of(0))).startswith(("-CLUSTERDOWN", "-TRYAGAIN"))
+        assert not str(await redis.call(*commands_of(0))).startswith(("-UNAVAILABLE", "-OVERLOADED"))
 
     run(script)
 
@@ -176,7 +176,7 @@ def test_the_msets_of_many_connections_do_not_each_wait_for_a_timeout_in_turn():
             began = stage.now
             replies = await asyncio.gather(*[each.call("MSET a 1 b 1") for each in clients])
             assert stage.now - began < SLOWEST_S
-        assert {reply.split()[0] for reply in replies} <= {"-CLUSTERDOWN", "-TRYAGAIN"}
+        assert {reply.split()[0] for reply in replies} <= {"-UNAVAILABLE", "-OVERLOADED"}
 
     run(script)
 
@@ -272,7 +272,7 @@ def test_a_busy_key_gets_only_its_own_commands_refused_also_through_a_single_nod
             with mock.patch.object(InlineWorker, "evaluate", side_effect=lambda *_: asyncio.Future()):
                 sets = [f"SET k{number} v" for number in range(400)]
                 replies = await redis.pipeline(f"EVAL {INCR} 1 busy", *sets, "GET busy")
-        assert [reply.split()[0] for reply in replies] == ["-TRYAGAIN", *["OK"] * 400, "-TRYAGAIN"]
+        assert [reply.split()[0] for reply in replies] == ["-OVERLOADED", *["OK"] * 400, "-OVERLOADED"]
 
     run(script, mode)
 

@@ -69,7 +69,7 @@ def test_a_lost_cursor_is_invalid_only_once_its_node_says_so(mode):
             with stage.killed(2, 3):
                 await asyncio.sleep(1)
             await asyncio.sleep(5)
-            assert (await page(stage, 2, cursor)).startswith(b"-CLUSTERDOWN no reachable node knows this cursor")
+            assert (await page(stage, 2, cursor)).startswith(b"-UNAVAILABLE no reachable node knows this cursor")
         await asyncio.sleep(5)
         assert await page(stage, 1, 0) != (cursor, KEYS[:1])
         for node in (1, 2):
@@ -84,6 +84,6 @@ def test_a_silent_peer_delays_the_refusal_of_a_cursor_only_briefly(mode):
         cursor = await begin(stage, kv)
         stage.cluster.servers[0].kill(cuts_power=True)
         async with asyncio.timeout(3):
-            assert (await page(stage, 2, cursor + 1)).startswith(b"-CLUSTERDOWN")
+            assert (await page(stage, 2, cursor + 1)).startswith(b"-UNAVAILABLE")
 
     run(script, mode)

@@ -214,7 +214,7 @@ def test_a_shared_commit_in_doubt_takes_effect_at_most_once_and_its_reads_fail_d
 
             host.submit = lose_replies_of_commit
             replies = await redis.pipeline(*["INCR k", "GET k"] * 4)
-        assert [str(each).split()[0] for each in replies] == ["1", *["-CLUSTERDOWN", "-UNKNOWN"] * 3, "-CLUSTERDOWN"]
+        assert [str(each).split()[0] for each in replies] == ["1", *["-UNAVAILABLE", "-UNKNOWN"] * 3, "-UNAVAILABLE"]
         await asyncio.sleep(0.5)
         assert (await kv.get("k")).value == b"4"
 
@@ -248,7 +248,7 @@ def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run():
         with stage.paused(1):
             redis.send(*["INCR k", "GET k"] * 6)
             await asyncio.sleep(4)
-        assert [each and each.split()[0] for each in await redis.read_many(12)] == ["-TRYAGAIN", None] * 6
+        assert [each and each.split()[0] for each in await redis.read_many(12)] == ["-OVERLOADED", None] * 6
 
     run(script)
 

@@ -46,7 +46,7 @@ class TimeUnknown(CommandError):
 def current_time_ms(session: Session) -> int:
     """Return the cluster time. Raises TimeUnknown."""
     if not session.host.clock.knows_time():
-        raise TimeUnknown(f"CLUSTERDOWN {TIME_UNKNOWN}")
+        raise TimeUnknown(f"UNAVAILABLE {TIME_UNKNOWN}")
     return session.host.clock.time_ms()
 
 

@@ -356,9 +356,9 @@ def check_flush_mode(arguments: Arguments, error_text: str) -> None:
 
 
 _CODES: Final = {
-    errors.Overloaded.status: "TRYAGAIN",
-    errors.ShuttingDown.status: "TRYAGAIN",
-    errors.Unavailable.status: "CLUSTERDOWN",
+    errors.Overloaded.status: "OVERLOADED",
+    errors.ShuttingDown.status: "OVERLOADED",
+    errors.Unavailable.status: "UNAVAILABLE",
     errors.OutcomeUnknown.status: "UNKNOWN",
     errors.AuthenticationFailed.status: "NOAUTH",
     errors.PermissionDenied.status: "NOPERM",
@@ -371,8 +371,8 @@ def failure(result: Result) -> bytes | None:
         return None
     if result.status == errors.ValueUnavailable.status:  # Only a gateway resends writes, and so can lose a result.
         return replies.error("UNKNOWN the command took effect once, but a node failed and its reply was not kept")
-    # CLUSTERDOWN would make a cluster client reconnect to all nodes.
-    code = "TRYAGAIN" if result is KEY_BUSY or result is ABANDONED else _CODES.get(result.status, "ERR")
+    # These two have the status of a missing quorum, but only one key is affected.
+    code = "OVERLOADED" if result is KEY_BUSY or result is ABANDONED else _CODES.get(result.status, "ERR")
     return replies.error(f"{code} {_reason(result)}")
 
 

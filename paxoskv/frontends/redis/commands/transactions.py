@@ -62,7 +62,7 @@ def enqueue(session: Session, spec: Command, words: list[bytes], keys: Sequence[
     if len(transaction.commands) >= _COMMANDS_MAX or transaction.size + size > _BYTES_MAX:
         raise CommandError(f"ERR a transaction is limited to {_COMMANDS_MAX} commands and {_BYTES_MAX} bytes: {REMEDY}")
     if session.sessions.transaction_bytes + size > _ALL_BYTES_MAX:
-        raise CommandError("TRYAGAIN open transactions use too much of this node's memory")
+        raise CommandError("OVERLOADED open transactions use too much of this node's memory")
     transaction.keys |= added
     transaction.commands.append(words)
     transaction.size += size
