@@ -4,7 +4,7 @@
     scenario, seeds       the parameters drawn from a seed, and overrides of them
     faults, commands      the nemesis and the operator
     clients, borrower     the workload of the native client, and its stand-in for a blocking caller
-    redis_client, lockers, leases, watchers, expiry, transactions/
+    redis_client, lockers, leases, watchers, expiry, pipelines, transactions/
                           the other workloads, each with its own checks
     trials/               runs without random faults, in which every call must succeed
     recovery              the check that service returns

@@ -13,6 +13,7 @@ from paxoskv.sim.system.scenario import (
     ROUTING_COMMANDS,
     SUBTLE_FAULTS,
     TRIALS,
+    UNEVEN_LINKS,
 )
 
 EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
@@ -52,13 +53,17 @@ TRIAL_BRANCHES: Final = tuple([f"trial {name}" for name in TRIALS])
 GATEWAY_BRANCHES: Final = (
     *[f"fault {kind}" for kind in GATEWAY_FAULTS],
     "gateway cluster not usable",
-    "gateway pipeline in order",
-    "redis pipeline on busy keys",
+)
+PIPELINE_BRANCHES: Final = (
+    f"fault {UNEVEN_LINKS}",
+    *[f"pipelined call {outcome}" for outcome in ("ok", "failed", "unknown")],
+    *[f"pipelined watched EXEC {outcome}" for outcome in ("ok", "aborted")],
 )
 CACHE_BRANCHES: Final = ("cache warmed", "cache shrunk", "table split")
 """A cache counts as shrunk only if it has to evict records for that."""
 _BOTH_MODES: Final = (
     *GATEWAY_BRANCHES,
+    *PIPELINE_BRANCHES,
     *TRIAL_BRANCHES,
     *TRANSACTION_BRANCHES,
     *[f"fault {kind}" for kind in (*FAULTS, *SUBTLE_FAULTS, *COMMANDS, *ROUTING_COMMANDS, "ambush")],

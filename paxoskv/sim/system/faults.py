@@ -25,6 +25,9 @@ _ROUNDS: Final = 5
 _CLOCK_ERRORS_S: Final = (5, 60, 8 * 3600)
 _CLOCK_RATES: Final = (0.5, 0.92, 1.08, 1.5)
 _THIN_BITS_PER_S: Final = (50e3, 200e3, 1e6)
+_UNEVEN_DELAYS_S: Final = (0.004, 0.02, 0.02)
+_UNEVEN_S: Final = 0.05
+_UNEVEN_CHANGES_MAX: Final = 200
 
 
 class Nemesis:
@@ -285,6 +288,20 @@ class Nemesis:
             await asyncio.sleep(seconds)
         finally:
             self._network.slow.pop(route, None)
+
+    async def uneven_links(self, rng: random.Random, seconds: float) -> None:
+        """Keep changing the delays of the links to the nodes. Often all links from one host are slow."""
+        world, delays_s = self._world, (0.0, 0.0, rng.choice(_UNEVEN_DELAYS_S))
+        ends_at = world.scheduler.now + seconds
+        try:
+            while world.scheduler.now < ends_at:
+                nodes = [server.host.address for server in self._cluster.servers]
+                for source in nodes + [gateway.host.address for gateway in self._gateways]:
+                    choices = delays_s if rng.random() < 0.5 else [rng.choice(delays_s)]
+                    self._network.uneven.update({(source, node): rng.choice(choices) for node in nodes})
+                await asyncio.sleep(max(_UNEVEN_S, seconds / _UNEVEN_CHANGES_MAX))
+        finally:
+            self._network.uneven.clear()
 
     async def thin_link(self, rng: random.Random, seconds: float) -> None:
         """Limit the bandwidth of one host."""

@@ -4,23 +4,21 @@ import asyncio
 import math
 from typing import Any, Final
 
-from paxoskv.core import operations
 from paxoskv.core.address import Address
 from paxoskv.core.errors import Unavailable
 from paxoskv.gateway.service import Gateway, Settings
 from paxoskv.server.monitoring.logs import Log, format_fields
-from paxoskv.sim.system.clients import LEDGERS
+from paxoskv.sim.history.pipelines import Command
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster, InlineWorker
-from paxoskv.sim.system.redis_client import Command, RedisWorkload, command_of
+from paxoskv.sim.system.redis_client import RedisWorkload, command_of
 from paxoskv.sim.system.world import World, new_client
 from paxoskv.sim.workload import Request, Workload
 
 _REDIS_PORT: Final = 6379
 _API_PORT: Final = 8080
 _COUNTER: Final = b"redis/counter"
-_WRITES_IN_ORDER: Final = (2, 4, 4, 8)
 _SCRIPT: Final = b"return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
 
 
@@ -105,7 +103,7 @@ class _GatewayLog(Log):
 
 
 class GatewayWorkload(RedisWorkload):
-    """Adds what a gateway does in its own way: scripts, TTLs, and pipelines of writes to one key.
+    """Adds what a gateway does in its own way: scripts and TTLs.
 
     It implements `expiry.ExpiringKeys` for its own `expirer`.
     """
@@ -115,52 +113,10 @@ class GatewayWorkload(RedisWorkload):
         self.expirer = Expirer(cluster.world, name)
 
     async def _call(self) -> None:
-        share = self._rng.random()
-        if share < 0.3:
-            await self._grow_shared_key()
-        elif share < 0.4:
-            await self._overwrite_new_key()
-        elif share < 0.6:
-            await self.expirer.step(self, self._rng)
-        else:
-            await super()._call()
+        await (self.expirer.step(self, self._rng) if self._rng.random() < 0.3 else super()._call())
 
     def _commands_of(self, request: Request) -> list[Command]:
         return [_script_of(command_of(request))] if self._rng.random() < 0.2 else super()._commands_of(request)
-
-    # Order (G1). The checker sees a pipeline's calls as concurrent, so their order needs checks of its own.
-
-    async def _grow_shared_key(self) -> None:
-        """Append to a ledger, or add to a counter. Neither ever shrinks, so the replies must rise."""
-        rng, history = self._rng, self._history
-        key = rng.choice((_COUNTER, rng.choice(LEDGERS)))
-        requests: list[Request] = [
-            (operations.INCR, key, rng.choice((1, 1, 2)), None)
-            if key == _COUNTER
-            else (operations.APPEND, key, history.new_token(), None)
-            for _ in range(rng.choice(_WRITES_IN_ORDER))
-        ]
-        calls = await self._pipeline_of([(each, [command_of(each)]) for each in requests])
-        sizes = [call.result for call in calls if isinstance(call.result, int)]
-        self._world.marks["gateway pipeline in order"] += len(sizes) > 1
-        if sizes != sorted(set(sizes)):
-            self._world.fail("order", f"the pipeline that begins with call {calls[0].number} has got {sizes}")
-
-    async def _overwrite_new_key(self) -> None:
-        """Set and append to a key that has no other writer, and read it."""
-        history = self._history
-        key = b"redis/" + history.new_token()
-        kinds = self._rng.choices((operations.PUT, operations.APPEND), k=self._rng.choice(_WRITES_IN_ORDER))
-        requests: list[Request] = [(kind, key, history.new_token(), None) for kind in kinds]
-        requests.append((operations.GET, key, None, None))
-        *writes, read = await self._pipeline_of([(each, [command_of(each)]) for each in requests])
-        expected = b""
-        for write in writes:
-            if write.outcome == "ok" and isinstance(write.argument, bytes):
-                expected = write.argument if write.kind == "put" else expected + write.argument
-        is_known = read.outcome == "ok" and all([write.outcome != "unknown" for write in writes])
-        if is_known and (read.result or b"") != expected:
-            self._world.fail("order", f"call {read.number} has read {read.result!r}, and not {expected!r}")
 
     # TTLs (G3).
 

@@ -12,7 +12,7 @@ import socket
 import struct
 from collections import Counter, deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxoskv.sim.system.loop import Host, ProcessLoop, Scheduler
 
@@ -70,6 +70,13 @@ class Lane:
         return self.empty_at
 
 
+class Read(NamedTuple):
+    """How much of a connection's two streams a process has handled, just after it has read from it."""
+
+    read_bytes: int
+    written_bytes: int
+
+
 class _Control(enum.Enum):
     FIN = 0
     RESET = 1
@@ -93,6 +100,8 @@ class Network:
         """Routes on which a firewall blocks the connections that the first host has opened, but not the others."""
         self.slow: dict[Route, float] = {}
         """Extra latency by route."""
+        self.uneven: dict[Route, float] = {}
+        """More of it, which keeps changing."""
         self.loss: dict[Route, float] = {}
         """The share of segments that a route loses, below 1."""
         self.connections: dict[Transport, None] = {}
@@ -114,7 +123,7 @@ class Network:
 
     def delay_s(self, route: Route) -> float:
         """Draw the travel time of one segment."""
-        return self._latency_s * (0.5 + self.rng.random()) + self.slow.get(route, 0.0)
+        return self._latency_s * (0.5 + self.rng.random()) + self.slow.get(route, 0.0) + self.uneven.get(route, 0.0)
 
     def loss_delay_s(self, route: Route, timeout_s: float) -> float:
         """Draw how long a segment waits for its retransmissions. The timeout doubles with each loss.
@@ -277,6 +286,8 @@ class Transport(asyncio.Transport):
         """Segments in transit, with their arrival times."""
         self._stalled_at: float | None = None
         self.received_bytes = 0
+        self._written_bytes = 0
+        self._reads: list[Read] | None = None
         self._received_at = self._heard_at = self._scheduler.now
         """When data last arrived, and when anything did, including an acknowledgement."""
         self._input = b""
@@ -295,6 +306,11 @@ class Transport(asyncio.Transport):
         protocol.connection_made(self)
         self._schedule_read()
 
+    def record_reads(self) -> list[Read]:
+        """Return a list that gets an entry for each further read by this end's process."""
+        self._reads = []
+        return self._reads
+
     def cut(self) -> None:
         """Reset both ends and lose what is in transit, as a proxy or firewall can."""
         for end in (self, self.peer):
@@ -311,6 +327,7 @@ class Transport(asyncio.Transport):
         if self._network.damage and (damage := self._network.damage.get(self.port)):
             data = damage(self, bytes(data))
         self._buffer += data
+        self._written_bytes += len(data)
         self._flush()
         if len(self._buffer) > self._high_bytes and not self._is_writing_paused:
             self._is_writing_paused = True
@@ -515,6 +532,8 @@ class Transport(asyncio.Transport):
         target = protocol.get_buffer(-1) if isinstance(protocol, asyncio.BufferedProtocol) else None
         size = len(self._input) if target is None else min(len(self._input), len(memoryview(target)))
         data, self._input = self._input[:size], self._input[size:]
+        if self._reads is not None:
+            self._reads.append(Read(self.received_bytes - len(self._input), self._written_bytes))
         self._loop.charge_input(self.route[1], size)
         peer._window_bytes += size
         if peer._buffer:

@@ -24,6 +24,7 @@ from paxoskv.sim.system.gateways import GatewayServer
 from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.pipelines import Pipelines
 from paxoskv.sim.system.transactions import fencing
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
@@ -130,6 +131,10 @@ class Recovery:
         gateway.request_stop()
         if not await world.wait_until(lambda: not gateway.is_running, _SERVICE_S):
             raise Stalled(f"{name} does not stop")
+
+    async def check_pipelines(self, pipelines: Pipelines) -> None:
+        """Read the final values of the pipelined commands' keys. Raises Stalled."""
+        await self._repeat("reading the keys of the pipelines", pipelines.read_all)
 
     async def check_transactions(self, workload: TransactionWorkload) -> None:
         """Check that reads alone remove all guards (X16), and commit a transaction. Raises Stalled."""

@@ -5,20 +5,19 @@ import asyncio
 import contextlib
 from typing import Any, Final, NamedTuple
 
-from paxoskv.check.history import Answer, Operation
+from paxoskv.check.history import Answer
 from paxoskv.core import operations
 from paxoskv.core.address import Address
+from paxoskv.sim.history.pipelines import Command
 from paxoskv.sim.system.clients import LEDGERS
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.workload import Request, Workload
 
 _KEY_PREFIX: Final = b"redis/"
-_CONNECT_S: Final = 0.5
+CONNECT_S: Final = 0.5
 _REPLY_S: Final = 6.0
 _DEFINITE_ERRORS: Final = (b"OVERLOADED", b"UNAVAILABLE")
 _PIPELINES: Final = (1, 1, 2, 6)
-
-Command = list[bytes]
 
 
 class _Error(NamedTuple):
@@ -30,8 +29,16 @@ def new_workload(cluster: Cluster) -> Workload:
     return Workload("register", 2, 0.3, 0.0, cluster.world.new_rng("redis workload"), _KEY_PREFIX)
 
 
-class RedisClient(abc.ABC):
-    """One client process. It connects to a random gateway or else member, and to another after any failure."""
+def encode(command: Command) -> bytes:
+    """Return a command as it is sent."""
+    return b"*%d\r\n%b" % (len(command), b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in command]))
+
+
+class RedisProcess:
+    """A client process that speaks RESP, on one connection at a time."""
+
+    _reader: asyncio.StreamReader
+    _writer: asyncio.StreamWriter
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
@@ -39,6 +46,38 @@ class RedisClient(abc.ABC):
         self._history = cluster.world.history
         self._name = name
         self._rng = cluster.world.new_rng(f"{name} calls")
+        self._replied_bytes = 0
+
+    def _send(self, commands: list[Command]) -> None:
+        for command in commands:
+            self._writer.write(encode(command))
+
+    async def _read_reply(self) -> Any:
+        line = (await self._reader.readuntil(b"\r\n"))[:-2]
+        self._replied_bytes += len(line) + 2
+        kind, rest = line[:1], line[1:]
+        if kind in b"+-":
+            return rest if kind == b"+" else _Error(rest)
+        number = int(rest)
+        if kind == b":" or number < 0:
+            return number if kind == b":" else None
+        if kind == b"$":
+            self._replied_bytes += number + 2
+            return (await self._reader.readexactly(number + 2))[:-2]
+        return [await self._read_reply() for _ in range(number)]
+
+    def _outcome_of_error(self, reply: object) -> str:
+        """Return "failed" or "unknown" for an error, and nothing for any other reply."""
+        if not isinstance(reply, _Error):
+            return ""
+        code = reply.text.split()[0]
+        assert code in (*_DEFINITE_ERRORS, b"UNKNOWN"), f"a command is valid, but was refused: {reply.text!r}"
+        self._world.marks[f"redis error {code.decode()}"] += 1
+        return "failed" if code in _DEFINITE_ERRORS else "unknown"
+
+
+class RedisClient(RedisProcess, abc.ABC):
+    """Spreads calls over a run. It connects to a random gateway or else member, and to another after any failure."""
 
     async def run(self, count: int) -> None:
         """Make about `count` calls during the fault phase."""
@@ -46,7 +85,7 @@ class RedisClient(abc.ABC):
         pause_s = world.scenario.duration_s * sum(_PIPELINES) / len(_PIPELINES) / max(count, 1)
         while not world.is_calm:
             with contextlib.suppress(OSError, EOFError):
-                async with asyncio.timeout(_CONNECT_S):
+                async with asyncio.timeout(CONNECT_S):
                     address = Address.parse(rng.choice(self._addresses()))
                     self._reader, self._writer = await asyncio.open_connection(*address)
                 with contextlib.closing(self._writer):
@@ -59,23 +98,6 @@ class RedisClient(abc.ABC):
     def _addresses(self) -> list[str]:
         return self._cluster.gateway_addresses or self._cluster.endpoints()
 
-    def _send(self, commands: list[Command]) -> None:
-        for command in commands:
-            words = b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in command])
-            self._writer.write(b"*%d\r\n%b" % (len(command), words))
-
-    async def _read_reply(self) -> Any:
-        line = (await self._reader.readuntil(b"\r\n"))[:-2]
-        kind, rest = line[:1], line[1:]
-        if kind in b"+-":
-            return rest if kind == b"+" else _Error(rest)
-        number = int(rest)
-        if kind == b":" or number < 0:
-            return number if kind == b":" else None
-        if kind == b"$":
-            return (await self._reader.readexactly(number + 2))[:-2]
-        return [await self._read_reply() for _ in range(number)]
-
     @abc.abstractmethod
     async def _call(self) -> None:
         """Send some commands, and read their replies."""
@@ -86,16 +108,9 @@ class RedisClient(abc.ABC):
 
     async def _pipeline(self) -> None:
         """Send several calls at once, each as a plain command or as a transaction."""
-        requests = (self._draw() for _ in range(self._rng.choice(_PIPELINES)))
-        await self._pipeline_of([(request, self._commands_of(request)) for request in requests])
-
-    def _commands_of(self, request: Request) -> list[Command]:
-        return _transaction_of(request) if self._rng.random() < 0.4 else [command_of(request)]
-
-    async def _pipeline_of(self, requests: list[tuple[Request, list[Command]]]) -> list[Operation]:
-        """Send each request as its commands, and return the calls as the history has recorded them."""
         calls = []
-        for request, commands in requests:
+        for _ in range(self._rng.choice(_PIPELINES)):
+            commands = self._commands_of(request := self._draw())
             number = self._history.begin(self._name, operations.KIND_NAMES[request[0]], *request[1:])
             calls.append((number, request[0], len(commands)))
             self._send(commands)
@@ -106,21 +121,14 @@ class RedisClient(abc.ABC):
             if not self._record_error(number, reply):
                 self._world.marks["redis transaction" if count > 1 else "redis command"] += 1
                 self._history.complete(number, "ok", _result_of(kind, reply))
-        return [self._history.operations[number] for number, _, _ in calls]
+
+    def _commands_of(self, request: Request) -> list[Command]:
+        return _transaction_of(request) if self._rng.random() < 0.4 else [command_of(request)]
 
     def _record_error(self, number: int, reply: object) -> bool:
         if outcome := self._outcome_of_error(reply):
             self._history.complete(number, outcome)
         return bool(outcome)
-
-    def _outcome_of_error(self, reply: object) -> str:
-        """Return "failed" or "unknown" for an error, and nothing for any other reply."""
-        if not isinstance(reply, _Error):
-            return ""
-        code = reply.text.split()[0]
-        assert code in (*_DEFINITE_ERRORS, b"UNKNOWN"), f"a command is valid, but was refused: {reply.text!r}"
-        self._world.marks[f"redis error {code.decode()}"] += 1
-        return "failed" if code in _DEFINITE_ERRORS else "unknown"
 
 
 class RedisWorkload(RedisClient):

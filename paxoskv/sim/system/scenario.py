@@ -58,6 +58,8 @@ TRIAL_NODES_MIN: Final = 3
 COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-coordinator")
 # Faults of a gateway's process, network and clock.
 GATEWAY_FAULTS: Final = ("kill-gateway", "restart-gateway", "pause-gateway", "isolate-gateway", "wrong-gateway-clock")
+# It lasts for a whole run with pipelines, so that one command's round trips can outlast several of another's.
+UNEVEN_LINKS: Final = "uneven-links"
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
@@ -152,7 +154,9 @@ class Scenario:
     hashing: float = 0.0
     """The share of native clients that spread their keys by hash under either routing setting, as released ones do."""
     gateways: int = 0
-    """If there are any, all Redis clients use them."""
+    """If there are any, all Redis clients but the pipeliners use only them."""
+    pipeliners: int = 0
+    """Redis clients whose commands must fit one serial order. They use nodes and gateways."""
     other_cache_bytes: int = 0
     """Unless 0, each new map gives a node's cache either this size or `cache_bytes`."""
     old_journals: float = 0.0
@@ -283,6 +287,19 @@ def add_gateways(scenario: Scenario) -> Scenario:
     )
 
 
+def add_pipeliners(scenario: Scenario) -> Scenario:
+    """Add Redis clients with deep pipelines, uneven delays, and faults that are aimed at their commits."""
+    rng, duration_s = random.Random(f"{scenario.seed} pipeliners"), scenario.duration_s
+    added = [
+        Fault(kind, duration_s * rng.random() ** 1.5, rng.choice((0.03, 0.1, 0.3)), rng.getrandbits(32))
+        for kind in rng.choices(COORDINATOR_FAULTS, k=rng.choice((0, 0, 1, 2)))
+    ]
+    if rng.random() < 0.8:
+        added.append(Fault(UNEVEN_LINKS, 0.0, duration_s, rng.getrandbits(32)))
+    faults = tuple(sorted([*scenario.faults, *added], key=lambda fault: fault.start_s))
+    return replace(scenario, faults=faults, pipeliners=rng.choice((2, 3, 3, 4)))
+
+
 def only_transactions(scenario: Scenario) -> Scenario:
     """Return a short run that has transactions and none of the other workloads."""
     rng = random.Random(f"{scenario.seed} only transactions")
@@ -331,6 +348,7 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
         transaction_redis_clients=0,
         fencers=0,
         gateways=0,
+        pipeliners=0,
         **_NO_WORKLOADS,
     )
 

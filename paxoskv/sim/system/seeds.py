@@ -15,6 +15,7 @@ from paxoskv.sim.system.scenario import (
     TRIAL_NODES_MIN,
     Scenario,
     add_gateways,
+    add_pipeliners,
     add_transactions,
     draw,
     economize,
@@ -26,11 +27,13 @@ from paxoskv.sim.system.simulation import simulate
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
     *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing", "gateways"),
-    *("other_cache_bytes", "old_journals"),
+    *("other_cache_bytes", "old_journals", "pipeliners"),
 )
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
 _GATEWAYS_SHARE: Final = 0.25
+_PIPELINERS_SHARE: Final = 0.15
+"""Of the seeds without gateways. All others have pipeliners."""
 _SHORT_ACCEPTS_SHARE: Final = 0.3
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
@@ -58,7 +61,7 @@ class SystemSimulations:
     changes: tuple[str, ...] = ()
     replicas: int = 0
     transactions: bool | None = None
-    """True for short runs with only transactions. False for runs without transactions, trials or gateways."""
+    """True for short runs with only transactions. False for no transactions, trials, gateways or pipeliners."""
 
     def configuration(self, seed: int) -> Scenario:
         """Return the scenario of a seed. Raises ValueError if the overrides are invalid for it."""
@@ -76,7 +79,9 @@ class SystemSimulations:
                 scenario = only_trial(scenario, rng.choice(DAMAGE_TRIALS))
         is_ordinary = self.transactions is None and not scenario.trial
         if is_ordinary and random.Random(f"{seed} has a gateway").random() < _GATEWAYS_SHARE:
-            scenario = add_gateways(scenario)
+            scenario = add_pipeliners(add_gateways(scenario))
+        elif is_ordinary and random.Random(f"{seed} has pipeliners").random() < _PIPELINERS_SHARE:
+            scenario = add_pipeliners(scenario)
         if is_ordinary and random.Random(f"{seed} has short accepts").random() < _SHORT_ACCEPTS_SHARE:
             # The workloads' values are far below the usual size limit.
             scenario = replace(scenario, capacity=replace(scenario.capacity, short_accept_bytes=1))
@@ -107,9 +112,9 @@ def change(scenario: Scenario, changes: Sequence[str]) -> Scenario:
         name, value = parse(text, _PARAMETERS)
         if name == "faults":
             value = keep_faults(scenario.faults, value, scenario.seed)
-        elif name == "gateways" and value and not scenario.gateways:
+        elif name in ("gateways", "pipeliners") and value and not getattr(scenario, name):
             if scenario.trial:
                 continue  # A trial has no Redis clients.
-            scenario = add_gateways(scenario)
+            scenario = add_gateways(scenario) if name == "gateways" else add_pipeliners(scenario)
         scenario = only_trial(scenario, value) if name == "trial" else replace(scenario, **{name: value})
     return scenario

@@ -13,7 +13,6 @@ from paxoskv.core.rare_branches import branch_counts
 from paxoskv.sim.engine.run import Report
 from paxoskv.sim.system import redis_client
 from paxoskv.sim.system.branches import RARE_BRANCHES
-from paxoskv.sim.system.busy_keys import BusyKeysWorkload
 from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
@@ -24,6 +23,7 @@ from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.pipelines import Pipelines, PipeliningClient
 from paxoskv.sim.system.recovery import Recovery, Stalled
 from paxoskv.sim.system.scenario import COMMANDS, GATEWAY_FAULTS, ROUTING_COMMANDS, Fault, Scenario
 from paxoskv.sim.system.transactions import fencing
@@ -62,6 +62,7 @@ class _Simulation:
         self._quitters: dict[Quitter, ProcessLoop] = {}
         self._leases = Leases(world, self._cluster.first_endpoints)
         self._transactions = TransactionWorkload(world) if world.scenario.has_transactions else None
+        self._pipelines = Pipelines(world)
         self._expirers: list[Expirer] = []
         self._watchers: dict[Watcher, ProcessLoop] = {}
         self._writers: list[ProcessLoop] = []
@@ -83,8 +84,9 @@ class _Simulation:
         failure, undecided = world.failure, 0
         if failure is None:
             failure, undecided = world.history.judge(world.trusts_clocks)
+        failure = failure or self._pipelines.judge()
         crashes = world.marks.pop("crashes", 0)
-        outcomes, segments = world.history.outcomes(), world.network.segments
+        outcomes, segments = world.history.outcomes() + self._pipelines.outcomes(), world.network.segments
         return Report(
             world.scenario.seed, failure, outcomes, world.marks, seconds, scheduler.steps, segments, crashes, undecided
         )
@@ -140,6 +142,8 @@ class _Simulation:
             await recovery.check_leases(self._leases)
         if self._gateways:
             await recovery.check_gateways(self._gateways)
+        if world.scenario.pipeliners:
+            await recovery.check_pipelines(self._pipelines)
         if self._transactions is not None:
             await recovery.check_transactions(self._transactions)
         watchers = [watcher for watcher, loop in self._watchers.items() if loop.is_alive]
@@ -167,9 +171,9 @@ class _Simulation:
             if isinstance(redis, GatewayWorkload):
                 self._expirers.append(redis.expirer)
             self._start_client(f"redis-{number}", partial(redis.run, share))
-        for number in range(1, len(self._gateways) + 1):
-            busy = BusyKeysWorkload(self._cluster, f"busy-keys-{number}")
-            self._start_client(f"busy-keys-{number}", partial(busy.run, share // 2))
+        for number in range(1, scenario.pipeliners + 1):
+            name = f"pipeliner-{number}"
+            self._start_client(name, PipeliningClient(self._cluster, name, self._pipelines).run)
         for number in range(1, scenario.lockers + 1):
             self._start_native(f"locker-{number}", partial(self._lockers.run, f"locker-{number}"))
         for number in range(1, scenario.expirers + 1):

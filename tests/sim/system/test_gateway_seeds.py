@@ -24,7 +24,7 @@ FEW_OTHERS = ("clients=1", "cold_keys=0", "watchers=0", "lockers=0", "expirers=0
 
 
 def short_scenarios(mode, first_seed, needs=bool):
-    simulations = SystemSimulations(mode, changes=("gateways=2", *FEW_OTHERS), transactions=False)
+    simulations = SystemSimulations(mode, changes=("gateways=2", "pipeliners=2", *FEW_OTHERS), transactions=False)
     scenarios = map(simulations.configuration, itertools.count(first_seed))
     return itertools.islice((each for each in scenarios if each.duration_s <= 4 and needs(each)), RUNS_MAX)
 
@@ -32,7 +32,7 @@ def short_scenarios(mode, first_seed, needs=bool):
 def test_some_default_seeds_have_gateways_and_no_trial_has():
     scenarios = [each for each in map(SystemSimulations("paxos").configuration, range(200)) if each.gateways]
     assert 25 < len(scenarios) < 60
-    assert all(each.redis_clients and not each.trial for each in scenarios)
+    assert all(each.redis_clients and each.pipeliners and not each.trial for each in scenarios)
     assert any(each.replicas for each in scenarios)
     assert any(each.transaction_redis_clients for each in scenarios)
 
@@ -121,7 +121,7 @@ def test_random_seeds_pass_with_http_beside_scripts_on_several_keys(mode, count,
         report = simulate(scenario)
         assert report.failure is None, scenario.seed
         marks += report.marks
-    assert all(marks[name] for name in ("http 200", "http 204", "redis pipeline on busy keys"))
+    assert all(marks[name] for name in ("http 200", "http 204", "pipelined call ok"))
 
 
 MUTANTS = [

@@ -16,6 +16,7 @@ from paxoskv.sim.engine import run
 from paxoskv.sim.system.branches import (
     CACHE_BRANCHES,
     GATEWAY_BRANCHES,
+    PIPELINE_BRANCHES,
     RARE_BRANCHES,
     TRANSACTION_BRANCHES,
     TRIAL_BRANCHES,
@@ -99,7 +100,9 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
         unreached = set(TRANSACTION_BRANCHES)
     else:
         simulations = SystemSimulations(mode, transactions=False)
-        unreached = set(RARE_BRANCHES[mode]).difference(GATEWAY_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES)
+        unreached = set(RARE_BRANCHES[mode]).difference(
+            GATEWAY_BRANCHES, PIPELINE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
+        )
     for report in map(simulations.simulate, [*FIRST_SEEDS.get((mode, flag), ()), *range(SEEDS_MAX)]):
         assert report.failure is None, f"paxoskv simulate --system {flag} --mode {mode} --seeds {report.seed}"
         totals.add(report)

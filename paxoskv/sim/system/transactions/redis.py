@@ -5,9 +5,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from paxoskv.core import operations
+from paxoskv.sim.history.pipelines import Command
 from paxoskv.sim.history.transaction import Action, Reply
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.sim.system.redis_client import Command, RedisClient
+from paxoskv.sim.system.redis_client import RedisClient
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.workload import Request
 
