@@ -78,6 +78,7 @@ INTERPRETED = [
     "raft/describe.py",
     "frontends/redis/atomic/batch.py",
     "frontends/redis/atomic/executor.py",
+    "frontends/redis/atomic/requests.py",
     "frontends/redis/atomic/worker.py",
     "frontends/redis/commands/client.py",
     "frontends/redis/commands/cluster.py",

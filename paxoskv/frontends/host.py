@@ -51,21 +51,6 @@ class Topology(NamedTuple):
     reachable: set[int]
 
 
-class Remote(Protocol):
-    """A host that reaches the nodes over a network, as a client does.
-
-    Its requests can overtake each other on different nodes, and its clock is not one of those that expire keys. The
-    Redis front end therefore keeps one request in flight for each key (G1), and never deletes an expired key (G3).
-    """
-
-    def submit_run(self, writes: Sequence[Operation], session: Session) -> None:
-        """Send the first of these unconditional writes to one key, and as many more as fit into the same request.
-
-        Those take effect in order, and get their results in order, except that the first write's result comes last.
-        The other writes have no effect and get no result: the host sets their `reply` to None.
-        """
-
-
 class Host(Protocol):
     """Executes the operations of the front ends."""
 
@@ -79,8 +64,12 @@ class Host(Protocol):
     def clock(self) -> Clock: ...
 
     @property
-    def remote(self) -> Remote | None:
-        """None for a node, which applies a session's writes to one key in the order of their submission."""
+    def is_remote(self) -> bool:
+        """Whether the host reaches the nodes over a network, as a client does.
+
+        A node applies a session's writes to one key in the order of their submission. A remote host's requests can
+        overtake each other on different nodes (G1), and its clock is not one of those that expire keys (G3).
+        """
 
     @property
     def stopping(self) -> bool:
@@ -100,6 +89,10 @@ class Host(Protocol):
     @property
     def has_transactions(self) -> bool:
         """Whether the cluster has enabled transactions, which `begin` needs. That is permanent."""
+
+    @property
+    def has_checks(self) -> bool:
+        """Whether a transaction may check keys that it does not lock, and give a brief answer. That is permanent."""
 
     def awaits_transactions(self) -> bool:
         """Whether transactions are disabled, but may be enabled in a moment."""
@@ -129,7 +122,7 @@ class Host(Protocol):
     def scan(self, operation: ScanOperation, session: Session) -> None:
         """Read one page of keys."""
 
-    def submit_transaction(self, operation: Operation, session: Session) -> None:
+    def submit_transaction(self, operation: Operation, session: Session, *, is_counted: bool = True) -> None:
         """Execute a TRANSACTION operation, whose actions are known in advance."""
 
     def begin(self, transaction: Transaction, needs: Sequence[Operation], session: Session) -> None:

@@ -31,11 +31,6 @@ class RequestStats:
         if operation in self._started_at:
             self._started_at[operation] -= seconds
 
-    def forget(self, operations: Sequence[Operation]) -> None:
-        """Stop timing operations that were not executed after all, and get no result."""
-        for operation in operations:
-            self._started_at.pop(operation, None)
-
     def record_results(self, answers: Sequence[tuple[Operation, Result]]) -> None:
         """Count results. Operations that were not started here, such as the node's own, are ignored."""
         now, pop = time.monotonic(), self._started_at.pop

@@ -99,6 +99,8 @@ class ClusterView:
         """By how much a reading of the cluster's time may be late."""
         self._connected_at = math.inf
         self._has_transactions = True
+        self.has_checks = False
+        """Whether the nodes have enabled `features.CHECKED_READS`."""
         self._probed_at = -math.inf
         self._missed_probes: dict[Link, int] = {}
         """For how many intervals in a row nothing has arrived from each node."""
@@ -168,6 +170,7 @@ class ClusterView:
         self.key_bytes_max = max([hello.key_bytes_max for hello in hellos])
         self.value_bytes_max = max([hello.value_bytes_max for hello in hellos])
         self._has_transactions = self._router.has_feature(features.TRANSACTIONS)
+        self.has_checks = self._router.has_feature(features.CHECKED_READS)
         self._read_clocks()
 
     def _read_clocks(self) -> None:

@@ -15,7 +15,7 @@ from paxoskv.client.requests.given_id import GivenIdRequest
 from paxoskv.client.requests.kinds import KeyRequest, Request, ScanPage, TransactionRequest
 from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core import errors, retry, transaction
-from paxoskv.core.operations import GET, OK, Expiry, Operation, TimedOperation
+from paxoskv.core.operations import GET, OK, Operation, TimedOperation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, after
 from paxoskv.frontends.refusals import refusal
@@ -52,17 +52,10 @@ def result_of(error: errors.PaxosKVError) -> Result:
     return refusal(type(error) if is_passed_on else errors.Unavailable, str(error))
 
 
-def expiry_fields(expiry: Expiry, lifetime_ms: int | None) -> tuple[Expiry, int | None]:
-    """Return a request's expiry and lifetime. A TTL is sent as a lifetime, so that a node's clock starts it."""
-    if lifetime_ms is None or lifetime_ms > wire.LIFETIME_MS_MAX:
-        return expiry, None
-    return None, lifetime_ms
-
-
 def operands_of(each: Operation) -> Operands:
     """Return the fields that the client sends for an operation on one key."""
     if type(each) is TimedOperation:
-        return each.kind, each.key, each.argument, each.condition, *expiry_fields(each.expiry, each.lifetime_ms)
+        return each.kind, each.key, each.argument, each.condition, *wire.expiry_fields(each.expiry, each.lifetime_ms)
     return each.kind, each.key, each.argument, each.condition, each.expiry, None
 
 

@@ -54,7 +54,7 @@ class Settings:
     socket_mode: int = OWNER_ONLY
     api_hosts: tuple[str, ...] = ()
     runs_scripts: bool = True
-    redis_serial: bool = False
+    redis_serial: bool = True
     script_worker: Worker | None = None
     """The simulator's replacement for the worker process."""
 

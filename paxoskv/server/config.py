@@ -133,7 +133,7 @@ class Options:
     """The file or directory for the event trace. None disables tracing."""
     trace_bytes: int = 16 * 1024 * 1024
     """Maximum size of the trace, including the rotated file."""
-    redis_serial: bool = False
+    redis_serial: bool = True
     """Run the commands of each Redis connection one at a time."""
     listen_http: Address | None = None
     http_tls: bool = False

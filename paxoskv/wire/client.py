@@ -384,3 +384,10 @@ def parse_page(body: tuple[Any, ...]) -> tuple[int, int, bytes, tuple[Any, ...],
 def parse_reply(body: tuple[Any, ...]) -> CallReply:
     """Decode a REPLY frame. Raises ProtocolError."""
     return validate(body[1:], CallReply, "REPLY")
+
+
+def expiry_fields(expiry: int | None, lifetime_ms: int | None) -> tuple[int | None, int | None]:
+    """Return a request's expiry and lifetime. A TTL is sent as a lifetime, so that a node's clock starts it."""
+    if lifetime_ms is None or lifetime_ms > LIFETIME_MS_MAX:
+        return expiry, None
+    return None, lifetime_ms

@@ -89,11 +89,11 @@ def _to_address(context: click.Context, parameter: click.Parameter, text: str | 
     help="Another host name by which clients may call the API. May be repeated.",
 )
 @click.option(
-    "--redis-serial",
-    is_flag=True,
+    "--redis-serial/--no-redis-serial",
+    default=True,
     envvar="PAXOSKV_REDIS_SERIAL",
-    help="Run each Redis connection's commands one at a time. Preserves pipeline order across keys, at one round "
-    "trip per command.",
+    help="Have each Redis connection's commands take effect in their order, as in Redis. This is the default. "
+    "--no-redis-serial is faster for pipelines, but keeps only the order of the commands on each key.",
 )
 @click.option(
     "--no-scripts",
@@ -143,7 +143,7 @@ def gateway(
         signal.signal(each, exit_now)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
-    from paxoskv.frontends.redis.order import OPERATION_S_MAX
+    from paxoskv.frontends.redis.pipeline import OPERATION_S_MAX
     from paxoskv.gateway import process
     from paxoskv.gateway.service import Settings
 

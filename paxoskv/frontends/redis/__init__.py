@@ -5,8 +5,8 @@ A command passes through these modules:
     connection   socket, flow control and the `backlog` of input; `fair_queue` shares the host between connections
     parser       bytes to commands
     pipeline     checks a command (`rights`, `validation`), runs its handler (`commands`) and keeps replies in order
-    order        holds an operation back until earlier commands on its key allow it to start
-    atomic       executes scripts, transactions, and the commands that are atomic over several keys or share a commit
+    order        decides when commands start, and which of them start together
+    atomic       executes scripts, transactions, commands that are atomic over several keys, and batches
     replies      results to bytes
 
 `session` holds the per-connection settings that commands can read and change. `cursors` holds the positions of scans.

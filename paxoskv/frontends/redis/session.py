@@ -46,8 +46,8 @@ class Session:
     in_transaction: bool = False
     """True between MULTI and EXEC, DISCARD or RESET."""
     transaction: Transaction = field(default_factory=Transaction)
-    full_order: bool = False
-    """Set by CLIENT ORDER FULL: each command waits for the previous one."""
+    full_order: bool = True
+    """Whether commands on different keys keep their order too. CLIENT ORDER changes it."""
     select_failed: bool = False
     """The client asked for a database other than 0. Data commands are refused until SELECT 0 or RESET."""
     closing: bool = False
@@ -62,7 +62,7 @@ class Session:
         self.name = b""
         self.no_touch = False
         self.end_transaction()
-        self.full_order = False
+        self.full_order = self.sessions.serial
         self.select_failed = False
         if self.replies != SKIP:
             self.replies = ON
@@ -118,9 +118,9 @@ class Closable(Protocol):
 class Sessions:
     """The Redis connections of one node, and the state they share."""
 
-    def __init__(self, serial: bool = False, worker: Worker | None = None) -> None:
+    def __init__(self, serial: bool = True, worker: Worker | None = None) -> None:
         self.serial = serial
-        """Whether each command waits for the previous one on its connection to finish."""
+        """The `full_order` of a new connection."""
         self.open: dict[int, Session] = {}
         self.connections: dict[Closable, None] = {}
         self.fair_queue = FairQueue()
@@ -140,7 +140,7 @@ class Sessions:
         return sum([connection.queued_bytes() for connection in self.connections])
 
     def add(self, session: Session) -> None:
-        session.id = next(self._ids)
+        session.id, session.full_order = next(self._ids), self.serial
         session.connected_at = session.last_command_at = session.host.now()
         self.open[session.id] = session
         self.connections_received += 1

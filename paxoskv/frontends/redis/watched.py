@@ -1,29 +1,45 @@
-"""Makes EXEC fail once its connection has seen a value in a key that was absent at WATCH.
+"""Makes EXEC fail once its connection may have seen a value in a key that was absent at WATCH.
 
-An absent key has no version, so EXEC cannot tell that it was created and deleted again. That is harmless only if the
-client has not seen the value: the transaction would otherwise commit a decision that rests on it.
+Only a gateway to nodes of release 0.6.0 needs this. They give an absent key no stamp, so EXEC cannot tell that the key
+was set and deleted again. The client at least must not commit a decision that rests on the value.
 
 The commands on a key finish in order, so WATCH has recorded its versions before a later result arrives here.
 """
 
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Sequence
 
-from paxoskv.core.operations import DELETE, OK, TAKE, Operation
+from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.frontends.redis.atomic.job import Job
+from paxoskv.frontends.redis.atomic.messages import NO_VERSION
 from paxoskv.frontends.redis.commands.table import Finish, Plan, SingleCall
-from paxoskv.frontends.redis.transaction import NO_VERSION, mark_present
 
 
 def observe_call(call: SingleCall, watched: dict[bytes, int]) -> None:
     """Compare the call's result with the watched versions."""
-    call.finish = partial(_finish_call, _Observer(call.operation, watched), call.finish)
+    observer, finish = _Observer(call.operation, watched), call.finish
+
+    def observe(result: Result, protocol: int) -> bytes:
+        observer.observe(result)
+        return finish(result, protocol)
+
+    call.finish = observe
 
 
 def observe_plan(plan: Plan, watched: dict[bytes, int]) -> None:
-    """Compare the results of each of the plan's steps with the watched versions."""
-    plan.finish = partial(_finish_step, [_Observer(each, watched) for each in plan.operations], plan.finish, watched)
+    """Compare the results of each of the plan's rounds with the watched versions."""
+    observers = [_Observer(each, watched) for each in plan.operations]
+    finish: Finish = plan.finish
+
+    def observe(results: list[Result], protocol: int) -> bytes | Plan:
+        for observer, result in zip(observers, results, strict=True):
+            observer.observe(result)
+        outcome = finish(results, protocol)
+        if isinstance(outcome, Plan):
+            observe_plan(outcome, watched)
+        return outcome
+
+    plan.finish = observe
 
 
 class _Observer:
@@ -31,30 +47,12 @@ class _Observer:
 
     def __init__(self, operation: Operation, watched: dict[bytes, int]) -> None:
         self._watched = watched
-        self._keys = [operation.key]
-        self._success_implies_value = operation.kind in (DELETE, TAKE)
-        if isinstance(operation, Job):
-            # Its result has no versions, so its batch marks the keys during the evaluation. An MSET needs none.
-            self._keys, self._success_implies_value = list(operation.puts), True
-            if not operation.puts and any([watched.get(key) in (0, NO_VERSION) for key in operation.program.keys]):
-                operation.watched = watched
+        self._keys: Sequence[bytes] = operation.program.keys if isinstance(operation, Job) else [operation.key]
+        self._is_read = operation.kind == GET
 
     def observe(self, result: Result) -> None:
-        if result.version or (self._success_implies_value and result.status == OK):
-            mark_present(self._watched, self._keys)
-
-
-def _finish_call(observer: _Observer, finish: Callable[[Result, int], bytes], result: Result, protocol: int) -> bytes:
-    observer.observe(result)
-    return finish(result, protocol)
-
-
-def _finish_step(
-    observers: list[_Observer], finish: Finish, watched: dict[bytes, int], results: list[Result], protocol: int
-) -> bytes | Plan:
-    for observer, result in zip(observers, results, strict=True):
-        observer.observe(result)
-    outcome = finish(results, protocol)
-    if isinstance(outcome, Plan):
-        observe_plan(outcome, watched)
-    return outcome
+        # The results of jobs and of some writes in batches have no versions.
+        if result.version or (result.status == OK and not self._is_read):
+            for key in self._keys:
+                if self._watched.get(key) == 0:
+                    self._watched[key] = NO_VERSION

@@ -1,19 +1,20 @@
 """Evaluates programs in order on a copy of their keys.
 
-This module evaluates the programs of plain commands, which are one operation each, so the host needs no worker for a
+This module evaluates the programs of plain commands, which are lists of operations, so the host needs no worker for a
 batch of those. `worker` extends it to scripts and transactions.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
+from paxoskv.core import errors
 from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import EXPIRY_MAX, Operation, TimedOperation, evaluate, expiring_operation
 from paxoskv.core.results import Result
 from paxoskv.frontends.redis import replies
+from paxoskv.frontends.redis.atomic.job import Command, Job
 from paxoskv.frontends.redis.atomic.limits import write_bytes
 from paxoskv.frontends.redis.atomic.messages import (
-    Answer,
     KeyCopy,
     PlainStep,
     Program,
@@ -25,6 +26,18 @@ from paxoskv.frontends.redis.atomic.messages import (
 
 _BATCH_REPLY_BYTES: Final = 1024 * 1024
 """After this many bytes of replies, a request's remaining programs are left for the next request."""
+
+
+def program_of(command: Command, keys: Collection[bytes]) -> Program:
+    """Return a job's program, or one for those operations of a plain command that have one of these keys."""
+    if isinstance(job := command[0], Job):
+        return job.program
+    steps = []
+    for each in command:
+        if each.key in keys:
+            lifetime_ms = each.lifetime_ms if isinstance(each, TimedOperation) else None
+            steps.append(PlainStep(each.kind, each.key, each.argument, each.condition, each.expiry, lifetime_ms))
+    return Program([], 2, [], plain_steps=steps)
 
 
 class Changes:
@@ -69,11 +82,14 @@ class Draft:
         finished: list[Reply] = []
         size = 0
         for program in self.request.programs:
-            must_wait = program.follows is not None and finished[program.follows] is None
-            reply = None if must_wait else self.run(program)
+            reply = self.run(program)
             finished.append(reply)
-            content = reply.value if isinstance(reply, Answer) else reply
-            size += len(content) if isinstance(content, bytes) else 0
+            if isinstance(reply, list):
+                size += sum([len(result.value) for result in reply if type(result.value) is bytes])
+            elif isinstance(reply, bytes):
+                size += len(reply)
+            elif errors.BY_STATUS[reply.status].retryable:
+                break  # The connection refuses the writes behind such a failure.
             if must_stop() or size > _BATCH_REPLY_BYTES:
                 break
         writes = {key: Write(each.value, each.expires_at) for key, each in self.states.items() if each.version is None}
@@ -85,34 +101,29 @@ class Draft:
         return Response(finished, writes, lifetimes_ms, self.unsupported)
 
     def run(self, program: Program) -> Reply:
-        """Apply a program and return its reply, or None if it must wait before it deletes a key."""
+        """Apply a program and return its reply."""
         for key, version in program.watched.items():
             if self.states[key].version != version:
                 return replies.null_array(program.protocol)
         self.changes = Changes()
-        step = program.plain_step
-        reply = self.run_steps(program) if step is None else self._run_plain(program.keys[0], step)
-        if isinstance(reply, Refusal):
-            return reply
-        changed = self.changes.states
-        if not program.may_delete:
-            for key, state in changed.items():
-                if state.value is None and self.states[key].value is not None:
-                    return None
-        self.states.update(changed)
+        steps = program.plain_steps
+        reply = self.run_steps(program) if steps is None else [self._run_plain(step) for step in steps]
+        if not isinstance(reply, Refusal):
+            self.states.update(self.changes.states)
         return reply
 
     def run_steps(self, program: Program) -> bytes | Refusal:
         """Run the steps of a script or transaction, and return its encoded reply."""
         raise NotImplementedError("only the worker runs scripts and transactions")
 
-    def _run_plain(self, key: bytes, step: PlainStep) -> Answer:
+    def _run_plain(self, step: PlainStep) -> Result:
         expiry = step.expiry
         if expiry is not None and step.lifetime_ms is not None:
             # The TTL begins now. While the time is unknown, `now_ms` is only a lower bound.
             expiry = max(expiry, min(self.request.now_ms + step.lifetime_ms, EXPIRY_MAX))
-        result = self.apply(expiring_operation(step.kind, key, step.argument, step.condition, expiry, step.lifetime_ms))
-        return Answer(result.status, result.value, result.version, result.expires_at)
+        return self.apply(
+            expiring_operation(step.kind, step.key, step.argument, step.condition, expiry, step.lifetime_ms)
+        )
 
     def apply(self, operation: Operation) -> Result:
         """Evaluate an operation for the running program. An uncommitted value has no version, so 1 stands for any."""

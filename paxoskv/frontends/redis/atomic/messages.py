@@ -1,15 +1,18 @@
 """Messages between a node and its worker process: MessagePack, preceded by its length."""
 
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec import Struct
 
 from paxoskv.core.guard_operations import Write
+from paxoskv.core.results import Result
 
 HEADER_BYTES: Final = 4
 CPU_S_MAX: Final = 1.0
 """The kernel kills the worker when one request has used this much CPU time."""
+NO_VERSION: Final = -1
+"""A watched version that no key has, so that EXEC fails."""
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
@@ -28,9 +31,10 @@ ProgramStep = Script | list[bytes] | bytes
 
 
 class PlainStep(Struct, frozen=True):
-    """The operation of a plain command that shares a commit. See `Operation` and `TimedOperation` for the fields."""
+    """An operation of a plain command in a batch. See `Operation` and `TimedOperation` for the fields."""
 
     kind: int
+    key: bytes
     argument: bytes | int | None
     condition: bytes | int | None
     expiry: int | None
@@ -38,7 +42,7 @@ class PlainStep(Struct, frozen=True):
 
 
 class Program(Struct):
-    """The steps of one EVAL, EXEC or other atomic command, or else a plain command on one key."""
+    """The steps of one EVAL, EXEC or other atomic command, or else the operations of a plain command."""
 
     steps: list[ProgramStep]
     protocol: int
@@ -49,11 +53,7 @@ class Program(Struct):
     """The version that each watched key must have. That of an absent key is 0."""
     unwritable: set[bytes] = msgspec.field(default_factory=set)
     """The keys for which the client lacks the write right."""
-    may_delete: bool = True
-    """False while a deletion could overtake earlier commands of the connection; see `frontends.redis.order`."""
-    follows: int | None = None
-    """The index in the request of its connection's previous program. If that one must wait, so must this one."""
-    plain_step: PlainStep | None = None
+    plain_steps: list[PlainStep] | None = None
     """Takes the place of `steps`."""
 
 
@@ -87,17 +87,8 @@ class Refusal(Struct, frozen=True):
     reason: str
 
 
-class Answer(NamedTuple):
-    """The fields of a plain command's `Result`. The version only says whether the key exists."""
-
-    status: int
-    value: bytes | int | None
-    version: int
-    expires_at: int
-
-
-Reply = bytes | Answer | Refusal | None
-"""None for a program that had no effect because it may not delete a key yet, or follows such a program."""
+Reply = bytes | list[Result] | Refusal
+"""A job's encoded reply, or the results of plain steps, whose versions only say whether the key exists."""
 
 
 class Response(Struct, frozen=True):

@@ -1,15 +1,15 @@
-"""Turns scripts, transactions and commands over several keys into jobs for `frontends.redis.atomic`."""
+"""Prepares scripts, transactions and commands over several keys for `frontends.redis.atomic`."""
 
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from paxoskv.core.guard_operations import Write
+from paxoskv.core.operations import GET, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import KEYS_MAX, bytes_max
 from paxoskv.frontends.redis.atomic.job import Job
 from paxoskv.frontends.redis.atomic.limits import NOT_ENABLED, TOO_MANY_KEYS, write_bytes
 from paxoskv.frontends.redis.atomic.messages import Program, ProgramStep, Script
-from paxoskv.frontends.redis.commands.table import Arguments, CommandError, SingleCall, find
+from paxoskv.frontends.redis.commands.table import Arguments, CommandError, Plan, SingleCall, find
 from paxoskv.frontends.redis.session import Session
 
 _WORD_OVERHEAD_BYTES: Final = 48
@@ -50,43 +50,33 @@ def job_reply(result: Result, protocol: int) -> bytes:
     return result.value
 
 
-def start_program(
-    session: Session, program: Program, size: int, finish: Callable[[Result, int], bytes] = job_reply
-) -> SingleCall:
+def start_program(program: Program, size: int, finish: Callable[[Result, int], bytes] = job_reply) -> SingleCall:
     """Return the call that runs a program."""
-    job = Job(program, size, session.access)
-    if len(program.keys) < 2:
-        return SingleCall(job, finish)
-    job.reads = _keys_to_read(program.steps)
+    job = Job(program, size)
     job.is_read_only = all([_is_read_only(step) for step in program.steps])
-    return _call_on_several_keys(job, finish)
+    if len(program.keys) > 1:
+        job.reads = _keys_to_read(program.steps)
+    call = SingleCall(job, finish)
+    call.keys, call.writes, call.is_compound = tuple(program.keys), not job.is_read_only, True
+    return call
 
 
 def start_command(session: Session, name: bytes, arguments: Arguments) -> SingleCall:
     """Return the call that runs one command atomically: its handler is called again, in an isolated session."""
     words = [name, *arguments]
     keys = distinct_keys(session, find(words).keys(arguments))
-    return start_program(session, Program([words], session.protocol, keys), size_of(words))
+    return start_program(Program([words], session.protocol, keys), size_of(words))
 
 
-def try_atomic_puts(session: Session, pairs: Arguments) -> SingleCall | None:
-    """Return the call that sets several keys atomically, or None if that is needless or impossible."""
-    if session.is_isolated or len(pairs) > 2 * KEYS_MAX or not _expects_transactions(session):
-        return None
-    values = dict(zip(pairs[::2], pairs[1::2], strict=True))
-    size = sum([write_bytes(key, value) for key, value in values.items()])
-    if len(values) < 2 or size > bytes_max(session.host.value_bytes_max):
-        return None
-    job = Job(Program([], session.protocol, sorted(values)), size, session.access)
-    job.reads = []
-    job.puts = {key: Write(value) for key, value in values.items()}
-    return _call_on_several_keys(job, job_reply)
+def make_atomic(session: Session, plan: Plan, count: int) -> Plan:
+    """Have the plan of a command on `count` keys run as a batch, unless it exceeds the limits of a transaction.
 
-
-def _call_on_several_keys(job: Job, finish: Callable[[Result, int], bytes]) -> SingleCall:
-    call = SingleCall(job, finish)
-    call.keys = tuple(job.program.keys)
-    return call
+    Up to KEYS_MAX keys, the plan must have only one round.
+    """
+    if not session.is_isolated and count <= KEYS_MAX and _expects_transactions(session):
+        size = sum([write_bytes(each.key, None) + value_bytes(each.argument, None) for each in plan.operations])
+        plan.is_compound = plan.operations[0].kind == GET or size <= bytes_max(session.host.value_bytes_max)
+    return plan
 
 
 def _is_read_only(step: ProgramStep) -> bool:

@@ -4,6 +4,7 @@ from paxoskv.core.numbers import parse_integer
 from paxoskv.core.operations import DELETE, GET, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.frontends.redis import replies
+from paxoskv.frontends.redis.commands.jobs import make_atomic
 from paxoskv.frontends.redis.commands.table import (
     ALL_KEYS,
     ONE_KEY,
@@ -21,15 +22,17 @@ _EMBEDDED_BYTES_MAX = 44
 
 
 def _delete(session: Session, arguments: Arguments) -> SingleCall | Plan:
-    return counting(arguments, DELETE, lambda result: result.status == OK, changes=True)
+    call = counting(arguments, DELETE, lambda result: result.status == OK, changes=True)
+    return make_atomic(session, call, len(arguments)) if isinstance(call, Plan) else call
 
 
 def _exists(session: Session, arguments: Arguments) -> SingleCall | Plan:
-    return counting(arguments, GET, lambda result: result.value is not None, changes=False)
+    call = counting(arguments, GET, lambda result: result.value is not None, changes=False)
+    return make_atomic(session, call, len(arguments)) if isinstance(call, Plan) else call
 
 
-command("del", -2, "write", ALL_KEYS, "generic", "1.0.0", "Deletes keys, not atomically.", "key...")(_delete)
-command("unlink", -2, "write fast", ALL_KEYS, "generic", "4.0.0", "Deletes keys, not atomically.", "key...")(_delete)
+command("del", -2, "write", ALL_KEYS, "generic", "1.0.0", "Deletes keys.", "key...")(_delete)
+command("unlink", -2, "write fast", ALL_KEYS, "generic", "4.0.0", "Deletes keys.", "key...")(_delete)
 command("exists", -2, "readonly fast", ALL_KEYS, "generic", "1.0.0", "Counts the keys that exist.", "key...")(_exists)
 command("touch", -2, "readonly fast", ALL_KEYS, "generic", "3.2.1", "Counts the keys that exist.", "key...")(_exists)
 

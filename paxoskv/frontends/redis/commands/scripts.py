@@ -42,7 +42,7 @@ def _start(session: Session, script: Script) -> SingleCall:
 
     size = size_of([script.source, *script.keys, *script.arguments])
     program = Program([script], session.protocol, distinct_keys(session, script.keys))
-    return start_program(session, program, size, finish)
+    return start_program(program, size, finish)
 
 
 def _register_eval(name: str, by_digest: bool, read_only: bool) -> None:

@@ -30,7 +30,7 @@ from paxoskv.frontends.redis.commands.expiry import (
     lifetime_option,
     parse_expiry_option,
 )
-from paxoskv.frontends.redis.commands.jobs import start_command, try_atomic_puts
+from paxoskv.frontends.redis.commands.jobs import make_atomic, start_command
 from paxoskv.frontends.redis.commands.table import (
     ALL_KEYS,
     ONE_KEY,
@@ -39,7 +39,6 @@ from paxoskv.frontends.redis.commands.table import (
     SYNTAX_ERROR,
     TOO_LONG,
     WINDOW,
-    WINDOW_LARGE,
     Arguments,
     CommandError,
     Plan,
@@ -49,6 +48,7 @@ from paxoskv.frontends.redis.commands.table import (
     each_key,
     in_windows,
     integer,
+    read_window,
     value_of,
     worst_failure,
     write_failure,
@@ -237,16 +237,16 @@ def mget(session: Session, arguments: Arguments) -> Plan:
         found.append(latest)
         return replies.error(REPLY_TOO_LARGE) if size > REPLY_BYTES_MAX else None
 
-    plan = in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), WINDOW_LARGE)
+    plan = in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), read_window(count))
     plan.built_bytes = lambda: size
-    return plan
+    return make_atomic(session, plan, count)
 
 
 @command("mset", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys.", "(key value)...")
-def mset(session: Session, arguments: Arguments) -> SingleCall | Plan:
+def mset(session: Session, arguments: Arguments) -> Plan:
     if len(arguments) % 2:
         raise CommandError(arity_error("mset"))
-    return try_atomic_puts(session, arguments) or _put_each(arguments, replies.OK)
+    return make_atomic(session, _put_each(arguments, replies.OK), len(arguments) // 2)
 
 
 @command(
@@ -266,7 +266,7 @@ def msetnx(session: Session, arguments: Arguments) -> SingleCall | Plan:
 
 
 def _put_each(arguments: Arguments, reply: bytes) -> Plan:
-    """Return the plan that sets keys independently of each other."""
+    """Return the plan that sets keys."""
     changed = False
 
     def begin(pairs: Arguments) -> list[Operation]:

@@ -8,8 +8,8 @@ from paxoskv.core import errors, operations
 from paxoskv.core.numbers import parse_integer
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.frontends.redis import replies
-from paxoskv.frontends.redis.atomic.job import Job
 from paxoskv.frontends.redis.backlog import NOT_ARRIVED, Arrival
 from paxoskv.frontends.redis.session import Session
 from paxoskv.transactions.results import KEY_BUSY
@@ -18,7 +18,7 @@ from paxoskv.wire.net.pauses import ABANDONED
 Arguments = list[bytes]
 """A command's arguments, without its name."""
 Finish = Callable[[list[Result], int], "bytes | Plan"]
-"""Takes the results of one step and the protocol version. Returns the reply or the next step."""
+"""Takes the results of one round and the protocol version. Returns the reply or the next round."""
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 SYNTAX_ERROR: Final = "ERR syntax error"
@@ -31,7 +31,6 @@ WINDOW_LARGE: Final = 256
 TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 
-_DELETIONS: Final = frozenset((operations.DELETE, operations.TAKE))
 ONE_KEY: Final = (1, 1, 1)
 TWO_KEYS: Final = (1, 2, 1)
 """A source and a destination."""
@@ -50,67 +49,77 @@ class UnknownCommand(CommandError):
 class CommandCall:
     """A started command whose reply has not been sent."""
 
-    __slots__ = ("arrival", "deadline", "deletes", "protocol", "reply", "silent")
+    __slots__ = ("arrival", "protocol", "reply", "silent")
 
     def __init__(self, reply: bytes | None = None) -> None:
         self.reply = reply
         """None until the call finishes."""
         self.protocol = 2
-        self.deletes = False
         self.silent = False
         """Whether CLIENT REPLY suppresses the reply."""
         self.arrival: Arrival = NOT_ARRIVED
+
+
+class KeyCall(CommandCall):
+    """A call that reads or writes keys, and so waits for its turn (`order`)."""
+
+    __slots__ = ("deadline", "is_compound", "keys", "line", "writes")
+
+    def __init__(self, keys: Sequence[bytes], writes: bool) -> None:
+        super().__init__()
+        self.keys = keys
+        """Empty for a command over all keys, or very many."""
+        self.writes = writes
+        self.is_compound = False
+        """Whether only a batch can run it: it is a job, or atomic over several keys."""
+        self.line = b""
         self.deadline = 0.0
-        """When the operations that the call has in flight time out."""
+        """When the operations that the call has in flight time out, or 0 while it waits."""
+
+    def batch_operations(self) -> Sequence[Operation]:
+        """Return what a call that has not started would add to a batch, or nothing if it cannot join one."""
+        raise NotImplementedError
 
 
 @final
-class SingleCall(CommandCall):
+class SingleCall(KeyCall):
     """A call with one operation, which may be a job. `finish` turns a successful result into the reply."""
 
-    __slots__ = ("finish", "is_blocked", "job", "key", "keys", "kind", "operation", "uses_version")
+    __slots__ = ("finish", "kind", "operation", "uses_version")
 
     def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes]) -> None:
-        self.arrival = NOT_ARRIVED
-        self.deadline = 0.0
-        self.reply = None
-        self.silent = False
-        self.deletes = operation.kind in _DELETIONS
-        self.key = operation.key
+        super().__init__((operation.key,), operation.kind != operations.GET)
         self.kind = operation.kind
         self.operation = operation
         self.finish = finish
-        self.keys: tuple[bytes, ...] = ()
-        """For a job on several keys: all of them, in ascending order. `key` is the first."""
-        self.is_blocked = False
-        """Whether the call is in its key's line. A follower still is while its request is in flight."""
-        self.job: Job | None = None
-        """Set once the call has been offered to a shared commit."""
         self.uses_version = False
         """Whether the command compares or returns its key's version, which an uncommitted value does not have."""
 
+    def batch_operations(self) -> Sequence[Operation]:
+        return () if self.uses_version else (self.operation,)
+
 
 @final
-class Plan(CommandCall):
-    """A call that runs in one or more steps, each a list of concurrent operations."""
+class Plan(KeyCall):
+    """A call that runs in one or more rounds, each a list of concurrent operations."""
 
-    __slots__ = ("built_bytes", "finish", "is_first_step", "keys", "left", "operations", "results", "step_keys")
+    __slots__ = ("built_bytes", "finish", "is_first_round", "left", "operations", "results", "round_keys")
 
     def __init__(self, operations: list[Operation], finish: Finish) -> None:
-        super().__init__()
-        self.deletes = operations[0].kind in _DELETIONS
-        self.keys: Sequence[bytes] = ()
-        """The keys that this call has reserved."""
+        super().__init__((), False)
         self.operations = operations
-        self.is_first_step = True
+        self.is_first_round = True
         self.finish = finish
-        self.step_keys: list[bytes] = []
-        """The key of each operation of the current step."""
+        self.round_keys: list[bytes] = []
+        """The key of each operation of the current round."""
         self.results: list[Result] = []
         self.left = 0
         """How many of the results are missing."""
         self.built_bytes: Callable[[], int] | None = None
-        """For a read whose reply grows with each step: returns its size so far. It applies to later steps too."""
+        """For a read whose reply grows with each round: returns its size so far. It applies to later rounds too."""
+
+    def batch_operations(self) -> Sequence[Operation]:
+        return self.operations if self.is_compound else ()
 
 
 @final
@@ -397,7 +406,7 @@ def worst_failure(results: Sequence[Result]) -> bytes | None:
 
 
 def write_failure(results: Sequence[Result], changed: bool = False) -> bytes | None:
-    """Return the error reply of a multi-key write, or None. `changed` means that an earlier step changed keys.
+    """Return the error reply of a multi-key write, or None. `changed` means that an earlier round changed keys.
 
     The failure is definite only if none of the operations can have taken effect.
     """
@@ -419,10 +428,10 @@ def in_windows(
     finish: Callable[[int], "bytes | Plan"],
     window: int = WINDOW,
 ) -> Plan:
-    """Return a plan that consumes `arguments`, `window` of them per step.
+    """Return a plan that consumes `arguments`, `window` of them per round.
 
-    `begin` builds the operations of a step. `take` receives their results in order, and may return an error reply to
-    end the plan. `finish` runs after the last step.
+    `begin` builds the operations of a round. `take` receives their results in order, and may return an error reply to
+    end the plan. `finish` runs after the last round.
     """
     return _Windows(arguments, begin, take, finish, window).plan()
 
@@ -453,13 +462,18 @@ class _Windows:
         # Free arguments step by step. Freeing millions at once would block the event loop.
         self._arguments[self._offset : end] = [b""] * len(part)
         self._offset = end
-        return Plan(self._begin(part), self._next_step)
+        return Plan(self._begin(part), self._next_round)
 
-    def _next_step(self, results: list[Result], protocol: int) -> bytes | Plan:
+    def _next_round(self, results: list[Result], protocol: int) -> bytes | Plan:
         failed = self._take(results, protocol)
         if failed is not None:
             return failed
         return self._finish(protocol) if self._offset >= len(self._arguments) else self.plan()
+
+
+def read_window(count: int) -> int:
+    """Return the window for reading this many keys. A read that can be atomic has one round."""
+    return KEYS_MAX if count <= KEYS_MAX else WINDOW_LARGE
 
 
 def each_key(kind: int) -> Callable[[Arguments], list[Operation]]:
@@ -479,7 +493,7 @@ def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], chang
         count += sum([counts(result) for result in results])
         return failed
 
-    window = WINDOW if changes else WINDOW_LARGE
+    window = WINDOW if changes else read_window(len(keys))
     return in_windows(keys, each_key(kind), take, lambda protocol: replies.integer(count), window)
 
 

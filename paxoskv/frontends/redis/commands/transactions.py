@@ -3,13 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from paxoskv.core.operations import GET, Operation
+from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.core.stamps import StampedGet
 from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.frontends.redis import replies
 from paxoskv.frontends.redis.atomic.job import Job
 from paxoskv.frontends.redis.atomic.limits import COVERS_ALL, REMEDY
-from paxoskv.frontends.redis.atomic.messages import ProgramStep
+from paxoskv.frontends.redis.atomic.messages import NO_VERSION, ProgramStep
 from paxoskv.frontends.redis.commands.jobs import check_key_count, size_of, start_program
 from paxoskv.frontends.redis.commands.table import (
     ALL_KEYS,
@@ -21,14 +22,12 @@ from paxoskv.frontends.redis.commands.table import (
     Plan,
     SingleCall,
     command,
-    each_key,
     find,
     in_windows,
     printable,
     worst_failure,
 )
 from paxoskv.frontends.redis.session import Session
-from paxoskv.frontends.redis.transaction import NO_VERSION
 
 NOT_QUEUED: Final = frozenset(("multi", "exec", "discard", "watch", "reset", "quit"))
 """Commands that run at once inside a transaction."""
@@ -104,7 +103,10 @@ def exec_(session: Session, arguments: Arguments) -> SingleCall:
         total += size
         if total > _BYTES_MAX:
             raise CommandError(abort(session, f"a transaction with its scripts is limited to {_BYTES_MAX} bytes"))
-    return start_program(session, program, total)
+    call = start_program(program, total)
+    assert isinstance(call.operation, Job)
+    call.operation.absent = transaction.absent
+    return call
 
 
 def _prepare(session: Session, words: list[bytes]) -> tuple[ProgramStep, int]:
@@ -133,7 +135,7 @@ def discard(session: Session, arguments: Arguments) -> bytes:
 
 
 @command("watch", -2, _FLAGS, ALL_KEYS, "transactions", "2.2.0", "Makes EXEC fail if a key changes.", "key...")
-def watch(session: Session, arguments: Arguments) -> bytes | SingleCall | Plan:
+def watch(session: Session, arguments: Arguments) -> bytes | Plan:
     if session.in_transaction:
         return replies.error("ERR WATCH inside MULTI is not allowed")
     used, watched = session.transaction.keys, session.transaction.program.watched
@@ -146,18 +148,23 @@ def watch(session: Session, arguments: Arguments) -> bytes | SingleCall | Plan:
             keys.append(key)
     if not keys or len(used) > KEYS_MAX:
         return replies.OK
-    unread = iter(list(keys))
+    absent = session.transaction.absent
+    gets: list[StampedGet] = []
+
+    def begin(part: Arguments) -> list[Operation]:
+        gets[:] = [StampedGet(key, pins=True) for key in part]
+        return list(gets)
 
     def take(results: list[Result], protocol: int) -> bytes | None:
         failed = worst_failure(results)
         if failed is None:
-            for result in results:
-                watched[next(unread)] = result.version
+            for get, result in zip(gets, results, strict=True):
+                watched[get.key] = result.version
+                if not result.version and get.stamp is not None:
+                    absent[get.key] = get.stamp
         return failed
 
-    if len(keys) == 1:
-        return SingleCall(Operation(GET, keys[0]), lambda result, protocol: take([result], protocol) or replies.OK)
-    return in_windows(keys, each_key(GET), take, lambda protocol: replies.OK, WINDOW_LARGE)
+    return in_windows(keys, begin, take, lambda protocol: replies.OK, WINDOW_LARGE)
 
 
 @command("unwatch", 1, _FLAGS, NO_KEY, "transactions", "2.2.0", "Stops watching all keys.")
