@@ -4,6 +4,8 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
+from paxoskv.core.guard_operations import Version
+
 
 class Result(Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
     """The result of one operation.
@@ -18,6 +20,20 @@ class Result(Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fiel
     value: bytes | int | None
     version: int
     expires_at: int = 0
+
+
+class Stamp(Struct, frozen=True, gc=False, array_like=True):
+    """What a read knows about the changes of an absent key. See `core.stamps`."""
+
+    epoch: Version
+    """The cluster map under which the bounds hold."""
+    past: Version
+    """No deletion of the key so far has a higher version."""
+    future: Version
+    """If the key is set and deleted from now on, a later stamp has a higher `past`, or is exact."""
+    is_exact: bool = False
+    """Paxos: both bounds are the version of the key's last change itself. A change can take effect long after it got
+    its version, so an exact stamp is compared only for equality (S4)."""
 
 
 class Evaluation(Struct, frozen=True, gc=False):

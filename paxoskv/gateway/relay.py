@@ -1,6 +1,7 @@
 """Sends operations through the client, and turns what it returns or raises into the results that a node gives."""
 
 import asyncio
+import functools
 import traceback
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
@@ -14,10 +15,11 @@ from paxoskv.client.requests.first_attempt import Operands
 from paxoskv.client.requests.given_id import GivenIdRequest
 from paxoskv.client.requests.kinds import KeyRequest, Request, ScanPage, TransactionRequest
 from paxoskv.client.requests.retry import RetryingRequest
-from paxoskv.core import errors, retry, transaction
+from paxoskv.core import errors, retry, stamps, transaction
 from paxoskv.core.operations import GET, OK, Expiry, Operation, TimedOperation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, after
+from paxoskv.core.stamps import StampedGet
 from paxoskv.frontends.refusals import refusal
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.transactions.results import KEY_BUSY
@@ -63,7 +65,17 @@ def operands_of(each: Operation) -> Operands:
     """Return the fields that the client sends for an operation on one key."""
     if type(each) is TimedOperation:
         return each.kind, each.key, each.argument, each.condition, *expiry_fields(each.expiry, each.lifetime_ms)
+    if type(each) is StampedGet:
+        return GET, each.key, None, wire.PINNED if each.pins else wire.STAMPED, None, None
     return each.kind, each.key, each.argument, each.condition, each.expiry, None
+
+
+def _take_stamp(then: Then, get: Operation, result: Result) -> None:
+    """Move the stamp of an absent key from a node's answer to its get."""
+    assert isinstance(get, StampedGet)
+    if result.status == OK and not result.version and type(result.value) is bytes:
+        get.stamp, result = stamps.try_decode(result.value), Result(OK, None, 0)
+    then(get, result)
 
 
 class _FirstAttemptWaiter(Struct, eq=False):
@@ -97,6 +109,8 @@ class Relay:
     def send(self, operation: Operation, then: Then) -> None:
         """Execute an operation on one key."""
         operands, timeout_s = operands_of(operation), self.timeout_s(operation)
+        if type(operation) is StampedGet:
+            then = functools.partial(_take_stamp, then)
         waiter = _FirstAttemptWaiter(self, operation, then)
         if operation.retry or self._first_attempts.send(operands, timeout_s, waiter) is None:
             request = KeyRequest(READ if operation.kind == GET else WRITE, *operands)

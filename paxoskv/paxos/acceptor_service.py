@@ -33,6 +33,8 @@ from paxoskv.paxos.messages import (
     Refused,
     Registers,
     Shortened,
+    StampedReads,
+    StampedVersions,
     TakeOver,
     Versions,
 )
@@ -169,7 +171,16 @@ class AcceptorService:
             return
         self._context.requests += 1
         if not self._context.joining and (versions := self._pending_loads.read(sender, message)):
-            self._context.send(sender, Versions(message.number, versions, self._acceptor.floor))
+            self.send_versions(sender, message, versions)
+
+    def send_versions(self, sender: int, message: Reads, versions: tuple[int, ...]) -> None:
+        """Answer a read, once the versions of all its keys are known."""
+        acceptor = self._acceptor
+        if type(message) is StampedReads:
+            bounds = acceptor.bounds(message.keys, versions)
+            self._context.send(sender, StampedVersions(message.number, versions, acceptor.floor, bounds))
+        else:
+            self._context.send(sender, Versions(message.number, versions, acceptor.floor))
 
     def on_fetches(self, sender: int, message: Fetches) -> None:
         """Reply with the durable version and register of each key."""

@@ -21,9 +21,10 @@ from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.records.cache import DIRTY
 from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
+from paxoskv.core.stamps import Forgotten, Stamp
 from paxoskv.raft.configuration import POSITION_BITS, Configuration
 from paxoskv.raft.entry import Entry, OperationBatch
-from paxoskv.raft.records import Guarded, Record, Records
+from paxoskv.raft.records import UNKNOWN_PAST, Guarded, Record, Records
 from paxoskv.raft.retries import RESULT_LOST, Retries
 
 _MISSING_KEYS_MAX: Final = 256
@@ -80,6 +81,8 @@ class StateMachine:
         """Keys of new tombstones. Drained by `cleanup`."""
         self.rebased_at = 0
         """Index of the last restored checkpoint or snapshot. This process applied every later entry."""
+        self.forgotten = Forgotten()
+        """Bounds on the tombstones that this node has purged, or that its base may lack (L21)."""
         self.sessions: dict[int, Session] = {}
         self.configuration: Configuration | None = None
         """The last configuration applied."""
@@ -113,6 +116,7 @@ class StateMachine:
         self.configuration = base.configuration
         self.retries.restore(base.retries)
         self.absent_at = self.rebased_at = base.index
+        self.forgotten.add_all(self.version_before(base.index + 1))
         self.sessions = {origin: Session(incarnation, number) for origin, incarnation, number in base.sessions}
         self._batches = self._operations = 0
         self._found, self._results = [], []
@@ -275,6 +279,7 @@ class StateMachine:
                         continue
                     value = None
                 if value is None:
+                    record.past = UNKNOWN_PAST
                     self.absent_at = self.applied + 1
                     self.absent.append(key)
             record.value = value
@@ -303,7 +308,10 @@ class StateMachine:
         # Every change raises the record's version, which replay depends on (L12), but not the value's (X22).
         is_ordinary = not cell.guard and cell.version in (0, version)
         guarded = None if is_ordinary else Guarded(cell.version, cell.guard)
+        stays_absent = record.value is None and cell.value is None and cell.modified == modified
+        past = self.past_of(record.key, record) if stays_absent else UNKNOWN_PAST
         self.records.update(record, cell.value, version, cell.expires_at, guarded)
+        record.past = past
         self.sweepable += 1
         if cell.expires_at:
             self.expiry_seen = True
@@ -328,6 +336,16 @@ class StateMachine:
         if record.guarded is not None:
             return guard.read_result(record.value, record.guarded.modified, record.expires_at, record.guarded.guard)
         return Result(operations.OK, record.value, record.version, record.expires_at)
+
+    def stamp(self, key: bytes, record: Record | None) -> Stamp:
+        """Return the key's stamp. Every entry that is not yet applied gives its changes higher versions (L21)."""
+        return Stamp(0, self.past_of(key, record), self.version_before(self.applied + 1))
+
+    def past_of(self, key: bytes, record: Record | None) -> int:
+        """Return a version that no change of the key's value exceeds."""
+        if record is None or record.is_void:
+            return self.forgotten.bound(key)
+        return record.version if record.value is not None or record.past == UNKNOWN_PAST else record.past
 
 
 def _expire(cell: guard.Cell, wall_ms: int) -> None:

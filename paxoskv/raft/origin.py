@@ -17,6 +17,7 @@ from paxoskv.core.operations import Operation, value_bytes
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.core.stamps import StampedGet
 from paxoskv.raft.context import Context, ResendTimer, Transit
 from paxoskv.raft.entry import OperationBatch
 from paxoskv.raft.machine import ALREADY_APPLIED, Session, StateMachine
@@ -224,6 +225,11 @@ class Origin:
                     self._reads.append(operation)
                     continue
                 self.counters["unknown_outcomes"] += 1
+            elif type(operation) is StampedGet and _needs_stamp(result):
+                # The get has deleted an expired value. Later operations of its entry may have changed the key again.
+                self.has_internal_work = True
+                self._reads.append(operation)
+                continue
             answer(operation, result)
 
     def skipped(self, sessions: Mapping[int, Session]) -> None:
@@ -309,6 +315,8 @@ class Origin:
             self.has_internal_work = True
             self._waiting.append(operation)
         else:
+            if type(operation) is StampedGet and _needs_stamp(result):
+                operation.stamp = self._machine.stamp(operation.key, record)
             self._context.answer(operation, result)
 
     def refuse(self, result: Result) -> None:
@@ -383,6 +391,11 @@ class Origin:
         for pending in self._pending:
             expire([o for o in pending.operations if o.kind == operations.GET], _UNAVAILABLE)
         self.earliest = min([operation.deadline for operation in live], default=float("inf"))
+
+
+def _needs_stamp(result: Result) -> bool:
+    """Whether a get has found its key absent, or with a guard."""
+    return not result.version or result.status == operations.LOCKED
 
 
 def _no_scan_handler(operation: ScanOperation) -> None:

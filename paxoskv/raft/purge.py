@@ -184,6 +184,7 @@ class Purge:
         for key in keys:
             record = records.resident.get(key)
             if record is not None and record.value is None and record.guarded is None and self._is_old(record.version):
+                self._machine.forgotten.add(key, self._machine.past_of(key, record))
                 record.version = 0
                 records.mark_dirty(record)
                 self._purged += 1

@@ -28,6 +28,8 @@ _GUARDED_HEAD: Final = Struct(">QQI")
 RECORD_BYTES: Final = 286
 _GUARDED_BYTES: Final = 100
 
+UNKNOWN_PAST: Final = -1
+
 
 class Guarded(NamedTuple):
     """What transactions add to a record. It stays until the guard is empty and another write changes the value."""
@@ -41,7 +43,7 @@ class Guarded(NamedTuple):
 class Record:
     """One key's value (None if absent), version (0 if never written) and expiry (Unix milliseconds, 0 for none)."""
 
-    __slots__ = ("expires_at", "guarded", "key", "state", "used", "value", "version")
+    __slots__ = ("expires_at", "guarded", "key", "past", "state", "used", "value", "version")
 
     def __init__(
         self,
@@ -56,6 +58,8 @@ class Record:
         self.version = version
         self.expires_at = expires_at
         self.guarded = guarded
+        self.past = UNKNOWN_PAST
+        """If the key is absent and only its guard has changed since: the past of its stamp (L22). It is not stored."""
         self.state = NEGATIVE
         self.used = True
 
@@ -158,5 +162,6 @@ class Records(RecordCache[Record]):
         """Change a resident record."""
         self.bytes -= record.cached_bytes
         record.value, record.version, record.expires_at, record.guarded = value, version, expires_at, guarded
+        record.past = UNKNOWN_PAST
         self.bytes += record.cached_bytes
         self.mark_dirty(record)

@@ -86,6 +86,11 @@ TIMEOUT_MS_MAX: Final = 3_600_000
 LIFETIME_MS_MAX: Final = 2**62
 """Small enough that adding any wall-clock time gives a valid expiry."""
 
+STAMPED: Final = 1
+PINNED: Final = 2
+"""The conditions that make a get a `StampedGet`, without and with `pins`. They need `features.CHECKED_READS`. If the
+key is absent, the answer has the version 0 as always, and the encoded stamp as its value."""
+
 REQUESTS_MAX: Final = 8192
 """Maximum number of requests per frame."""
 PING_KEYS_MAX: Final = 64
@@ -304,9 +309,10 @@ def parse_requests(body: bytes) -> list[Request]:
             and type(request.argument) is _PLAIN_ARGUMENTS.get(request.kind)
         ):
             continue
-        if not operations.is_well_formed(
-            request.kind, request.argument, request.condition, expiry, operations.FROM_CLIENT
-        ):
+        condition = request.condition
+        if request.kind == operations.GET and condition in (STAMPED, PINNED):
+            condition = None
+        if not operations.is_well_formed(request.kind, request.argument, condition, expiry, operations.FROM_CLIENT):
             raise ProtocolError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[request.kind]}")
     return requests
 

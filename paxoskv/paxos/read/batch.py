@@ -5,6 +5,7 @@ from typing import Final
 
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally
 from paxoskv.core.operations import Operation
+from paxoskv.paxos.messages import Reads, StampedReads
 from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 
 KEY_BYTES: Final = 16
@@ -14,7 +15,7 @@ KEY_BYTES: Final = 16
 class PendingReads:
     """Keys to read from one replica set at the end of this iteration."""
 
-    __slots__ = ("attempts", "bytes", "deadline", "wanted")
+    __slots__ = ("attempts", "bytes", "deadline", "is_stamped", "wanted")
 
     def __init__(self) -> None:
         self.wanted: dict[bytes, list[Operation]] = {}
@@ -23,6 +24,8 @@ class PendingReads:
         """Number of earlier attempts, for retried keys."""
         self.bytes = 0
         self.deadline = float("inf")
+        self.is_stamped = False
+        """Whether any of the gets is a `StampedGet`."""
 
 
 class ReadBatch:
@@ -32,26 +35,35 @@ class ReadBatch:
         "answers",
         "attempt",
         "attempts",
+        "bounds",
         "deadline",
         "fastest",
         "floor",
         "found",
         "group",
+        "is_stamped",
         "keys",
         "number",
         "own",
         "partial",
+        "request",
         "sent_at",
         "unasked",
         "wake",
         "wanted",
     )
 
-    def __init__(self, number: int, group: ReplicaSet, pending: PendingReads, now: float) -> None:
+    def __init__(
+        self, number: int, group: ReplicaSet, pending: PendingReads, now: float, epoch: int, asks_for_bounds: bool
+    ) -> None:
         self.number = number
         self.group = group
         self.keys = tuple(pending.wanted)
         self.wanted = list(pending.wanted.values())
+        self.is_stamped = pending.is_stamped
+        self.request = (StampedReads if pending.is_stamped and asks_for_bounds else Reads)(number, self.keys, epoch)
+        self.bounds: dict[bytes, tuple[int, int]] = {}
+        """If `is_stamped`: the past and the future of each key, over all replicas that have reported no vote."""
         self.attempts = pending.attempts
         self.answers: dict[int, tuple[int, ...]] = {}
         self.own: list[bytes] = []
@@ -70,6 +82,17 @@ class ReadBatch:
         self.wake = 0.0
         self.attempt = 0
         self.deadline = pending.deadline
+
+    def add_bounds(self, versions: Sequence[int], bounds: Sequence[tuple[int, int]]) -> None:
+        """Record one replica's bounds for the keys whose version is 0.
+
+        Any one replica may be the only one in this quorum that has seen a deletion (S1), or the only one that a later
+        write needs (S2). So the loosest bounds count.
+        """
+        keys = [key for key, version in zip(self.keys, versions, strict=True) if not version]
+        for key, (past, future) in zip(keys, bounds, strict=True):
+            known_past, known_future = self.bounds.get(key, (past, future))
+            self.bounds[key] = (max(past, known_past), min(future, known_future))
 
 
 class KeyRead:

@@ -3,7 +3,7 @@
 It implements the reference's `Proposer.read`, and adds batching and replies that carry versions, not values. It asks
 only a quorum at first (`fastest_quorum`). If that reports the local version, the local register is the answer.
 Otherwise `repair` fetches the highest version and writes it back to a quorum first. If that keeps failing, the read
-goes through the proposer. So does the read of an expired value (`expiry`).
+goes through the proposer. So does the read of an expired value (`expiry`), and a read that `pins` an absent key.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,17 +14,19 @@ from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
+from paxoskv.core.stamps import Stamp, StampedGet
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
-from paxoskv.paxos.messages import Reads, Versions
+from paxoskv.paxos.messages import StampedVersions, Versions
 from paxoskv.paxos.read.batch import KEY_BYTES, KeyRead, PendingReads, ReadBatch
 from paxoskv.paxos.read.expiry import ExpiredReads
 from paxoskv.paxos.read.fastest_quorum import FastestQuorum
+from paxoskv.paxos.read.pins import Pins
 from paxoskv.paxos.read.repair import ReadRepair
 from paxoskv.paxos.read.write_back import WriteBack
-from paxoskv.paxos.register import EMPTY, HAS_GUARD, decode, user_view
+from paxoskv.paxos.register import EMPTY, HAS_GUARD, decode, stamp_of, user_view
 from paxoskv.paxos.storage_reads import StorageReads
 
 # Failed write-backs after which a read goes through the proposer.
@@ -57,6 +59,9 @@ class Reader(Component):
         self._acceptor = acceptor
         self._propose_read = propose_read
         self._load = storage.load
+        self.asks_for_bounds = False
+        """All members understand `StampedReads`."""
+        self._pins = Pins(context, propose_read)
         self.pending: dict[tuple[ReplicaSet, bool], PendingReads] = {}
         self._batches: dict[int, ReadBatch] = {}
         self._without_own: dict[int, ReadBatch] = {}
@@ -108,6 +113,8 @@ class Reader(Component):
                 wanted = pending.wanted
             if operation.deadline < pending.deadline:
                 pending.deadline = operation.deadline
+            if type(operation) is not Operation and isinstance(operation, StampedGet):
+                pending.is_stamped = True
             key = operation.key
             if key in wanted:
                 wanted[key].append(operation)
@@ -135,17 +142,16 @@ class Reader(Component):
 
     def _send(self, group: ReplicaSet, local: bool, pending: PendingReads) -> None:
         context = self._context
-        batch = ReadBatch(context.next_batch(), group, pending, context.now)
+        batch = ReadBatch(context.next_batch(), group, pending, context.now, context.epoch, self.asks_for_bounds)
         batch.wake = context.now + context.timeout(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
-        message = Reads(batch.number, batch.keys, context.epoch)
         # A local answer that has to wait must not be needed for the quorum.
         if context.node not in group.nodes or (local and context.serving and not context.joining):
             self._spare_slow_replicas(batch)
         for node in group.nodes:
             if node != context.node and node not in batch.unasked:
-                context.send(node, message)
+                context.send(node, batch.request)
         if context.node not in group.nodes or context.joining:
             return
         if local and context.serving:
@@ -171,6 +177,8 @@ class Reader(Component):
         else:
             versions, batch.own = self._acceptor.store.read(batch.keys)
         batch.floor = max(batch.floor, self._acceptor.floor)
+        if batch.is_stamped:
+            batch.add_bounds(versions, self._acceptor.bounds(batch.keys, versions))
         self._answered(batch, self._context.node, tuple(versions))
 
     def loaded(self) -> None:
@@ -197,6 +205,11 @@ class Reader(Component):
             return
         if sender not in batch.answers or batch.partial is not None:
             batch.floor = max(batch.floor, message.floor)
+            if isinstance(message, StampedVersions):
+                batch.add_bounds(message.versions, message.bounds)
+            elif batch.is_stamped:
+                # The floor covers all that the replica has dropped, but it may not be durable or apply to the key.
+                batch.add_bounds(message.versions, [(message.floor, 0)] * message.versions.count(0))
             self._answered(batch, sender, message.versions)
 
     def _answered(self, batch: ReadBatch, sender: int, versions: tuple[int, ...]) -> None:
@@ -213,7 +226,7 @@ class Reader(Component):
             elif not self._answer_agreed(batch, own):
                 return
             for node in batch.unasked:
-                self._context.send(node, Reads(batch.number, batch.keys, self._context.epoch))
+                self._context.send(node, batch.request)
         assert batch.partial is not None
         for index, key_read in list(batch.partial.items()):
             if key_read is not None:
@@ -222,7 +235,7 @@ class Reader(Component):
                 self.repair.begin(batch, index, own)
             else:
                 del batch.partial[index]
-                self._answer([(batch.wanted[index], EMPTY)])
+                self._answer(batch, [(batch.wanted[index], EMPTY)])
         self._close_if_done(batch)
 
     def _answer_agreed(self, batch: ReadBatch, own: tuple[int, ...]) -> bool:
@@ -231,12 +244,12 @@ class Reader(Component):
         rows = zip(batch.wanted, batch.own, strict=True)
         if not others:
             del self._batches[batch.number]
-            self._answer(rows)
+            self._answer(batch, rows)
             return False
         # Under write load most large batches have a mismatch, which should not delay the other keys.
         differing = [index for versions in others for index, version in enumerate(versions) if version != own[index]]
         left = batch.partial = dict.fromkeys(sorted(differing))
-        self._answer([row for index, row in enumerate(rows) if index not in left])
+        self._answer(batch, [row for index, row in enumerate(rows) if index not in left])
         return True
 
     def _close_if_done(self, batch: ReadBatch) -> None:
@@ -244,7 +257,7 @@ class Reader(Component):
             self._batches.pop(batch.number, None)
 
     def _on_repaired(self, key_read: KeyRead, register: bytes) -> None:
-        self._answer([(key_read.batch.wanted[key_read.index], register)])
+        self._answer(key_read.batch, [(key_read.batch.wanted[key_read.index], register)])
         self._close_if_done(key_read.batch)
 
     def retry(self, key_read: KeyRead, take: bool) -> None:
@@ -263,9 +276,9 @@ class Reader(Component):
                 self._propose_read(operation)
         self._close_if_done(batch)
 
-    def _answer(self, rows: Iterable[tuple[list[Operation], bytes]]) -> None:
+    def _answer(self, batch: ReadBatch, rows: Iterable[tuple[list[Operation], bytes]]) -> None:
         """Answer the gets of each key from its chosen register."""
-        answer = self._context.answer
+        answer, is_stamped = self._context.answer, batch.is_stamped
         for wanted, register in rows:
             value, version, expires_at = user_view(register)
             if expires_at and expires_at <= self._context.wall_ms and not _is_locked(register):
@@ -277,8 +290,30 @@ class Reader(Component):
                 result = guard.read_result(value, version, expires_at, decode(register).guard)
             else:
                 result = Result(operations.OK, value, version, expires_at)
+            if is_stamped and (value is None or result.status == operations.LOCKED):
+                self._answer_with_stamp(batch, wanted, register, result)
+                continue
             for operation in wanted:
                 answer(operation, result)
+
+    def _answer_with_stamp(self, batch: ReadBatch, wanted: list[Operation], register: bytes, result: Result) -> None:
+        """Answer the gets of a key that is absent or has a guard, except those that must pin it first."""
+        context = self._context
+        if register:
+            stamp = stamp_of(decode(register), context.epoch)
+        else:
+            past, future = batch.bounds[wanted[0].key]
+            stamp = Stamp(context.epoch, past, future)
+        pinning: list[StampedGet] = []
+        for operation in wanted:
+            if isinstance(operation, StampedGet) and not operation.done:
+                operation.stamp = stamp
+                if operation.pins and not register:
+                    pinning.append(operation)
+                    continue
+            context.answer(operation, result)
+        if pinning:
+            self._pins.pin(pinning)
 
     def tick(self) -> None:
         """Retransmit overdue requests and fail reads that are past their deadline."""
@@ -301,7 +336,7 @@ class Reader(Component):
                     self._load([key for key in batch.keys if key not in batch.found])
                 for node in batch.group.nodes:
                     if node not in batch.answers and node in context.up:
-                        context.send(node, Reads(batch.number, batch.keys, context.epoch))
+                        context.send(node, batch.request)
 
     def _poll_replicas(self, batch: ReadBatch) -> None:
         """Ask which replicas have the written-back versions by now, and resend to the others.
@@ -311,7 +346,7 @@ class Reader(Component):
         context = self._context
         for node in batch.group.nodes:
             if node in context.up:
-                context.send(node, Reads(batch.number, batch.keys, context.epoch))
+                context.send(node, batch.request)
         if context.node in batch.answers and self._acceptor.records.has(batch.keys):
             self._answered(batch, context.node, tuple(self._acceptor.store.read(batch.keys)[0]))
 

@@ -13,7 +13,7 @@ from paxoskv.core.operations import ERROR_STATUS_MIN, GET, LOCKED, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.text import shown, text
-from paxoskv.server.clients.connection import PageReply
+from paxoskv.server.clients.connection import PageReply, StampReply
 from paxoskv.transactions.scheduler import PendingResults
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire.trace.events import Events
@@ -66,7 +66,7 @@ class TracedCalls:
         if is_internal(operation):
             return 0
         connection: object = operation.target
-        if isinstance(connection, PageReply):
+        if isinstance(connection, PageReply | StampReply):
             connection = connection.connection
         number = self._clients.get(connection)
         if number is None:

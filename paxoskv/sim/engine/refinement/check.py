@@ -123,7 +123,7 @@ class Refinement:
                 elif type(message) is TakeOver:
                     self._accepts[node, peer, message.number] = message
                     take_overs.append(message)
-                elif type(message) is Reads:
+                elif isinstance(message, Reads):
                     self._reads[node, peer, message.number] = message
                 elif type(message) is Forwards:
                     self._check_forwards(node, message)
@@ -137,7 +137,7 @@ class Refinement:
                     self._check_accepted(node, self._accepts[peer, node, message.number], message)
                 elif type(message) is Promised and message.accepted:  # An empty one only reports floors (P6).
                     self._check_promised(node, self._prepares[peer, node, message.number], message)
-                elif type(message) is Versions and message.versions:
+                elif isinstance(message, Versions) and message.versions:
                     self._check_versions(node, self._reads[peer, node, message.number], message)
         journaled: list[Proposals] = []
         for entry in journal:
