@@ -580,7 +580,129 @@ def test_a_take_over_reuses_the_ballot_of_a_collected_tombstone(run):
     run.grant_take_over(2, take_over(1), (1, 2), 12)
 
 
+# Stamps. In each run the key is set and deleted between two reads, which find it unchanged.
+
+
+def stamp_absent(run, quorum, past=0, future=0):
+    read(run, quorum)
+    run.stamp_absent(quorum, past, future)
+
+
+def stamp_register(run, quorum, version):
+    read(run, quorum)
+    run.stamp_register(quorum, version, quorum, version)
+
+
+def stamp_and_collect(run):
+    stamp_absent(run, (1, 2))
+    run.keep_stamp()
+    deleted_key(run)
+    collect(run, 12)
+
+
+@runs.without("S1 a drop is remembered for its slot", violates="unchanged", c=12)
+def test_a_drop_leaves_no_past(run):
+    stamp_and_collect(run)
+    stamp_absent(run, (1, 2))
+    run.find_unchanged()
+
+
+@runs.without("S1 after a restart the floor stands for all drops", violates="unchanged", c=12)
+def test_a_restart_forgets_the_past(run):
+    stamp_and_collect(run)
+    run.restart(1)
+    run.restart(2)
+    stamp_absent(run, (1, 2))
+    run.find_unchanged()
+
+
+@runs.without("S1 the past is the highest in the quorum", violates="unchanged", c=12)
+def test_a_slow_read_takes_the_past_of_a_replica_that_has_answered_before_the_collection(run):
+    stamp_absent(run, (1, 2))
+    run.keep_stamp()
+    deleted_key(run, (1, 2), (1, 2))
+    read(run, (3,))
+    collect(run, 12, holders=(1, 2))
+    run.answer_read(2)
+    run.stamp_absent((2, 3), 0, 0)
+    run.find_unchanged()
+
+
+def write_and_collect_below_the_future(run, holders):
+    write(run, B1, 11, holders)
+    write(run, B1, 12, holders, DELETES)
+    run.answer_write(12, holders)
+    for node in holders:
+        run.confirm_held(node)
+    run.confirm_by_floor(1, 12)
+    run.agree(12)
+    for node in holders:
+        run.drop(node)
+    stamp_absent(run, holders, past=12)
+    run.find_unchanged()
+
+
+@runs.without("S2 the future is the lowest in the quorum", violates="unchanged", c=12, cq=(2, 3))
+def test_a_write_avoids_the_replica_with_the_highest_floor(run):
+    run.collect_other_key(1, 51, 0)
+    stamp_absent(run, (1, 2), future=51)
+    run.keep_stamp()
+    own(run, B1, (2, 3))
+    write_and_collect_below_the_future(run, (2, 3))
+
+
+@runs.without("S2 the floor does not bound a key with a promise", violates="unchanged", c=12, cq=(2, 3))
+def test_a_promise_admits_a_write_below_the_floor(run):
+    own(run, B1, (2, 3))
+    run.collect_other_key(1, 51, 0)
+    run.collect_other_key(2, 51, 0)
+    stamp_absent(run, (1, 2), future=51)
+    run.keep_stamp()
+    write_and_collect_below_the_future(run, (2, 3))
+
+
+@runs.without("S3 a register without a change has its horizon", violates="unchanged", c=12)
+def test_an_identity_write_hides_a_collected_deletion(run):
+    stamp_and_collect(run)
+    own(run, B2, (1, 2))
+    accept(run, (1, 2), 20)
+    stamp_register(run, (1, 2), 20)
+    run.find_unchanged()
+
+
+@runs.without("S4 an exact stamp equals the earlier one", violates="unchanged", c=60, cq=(2, 3))
+def test_a_higher_ballot_adopts_writes_from_below_the_floors(run):
+    """The owner goes on after its tombstone was collected, and only node 3 accepts those steps."""
+    deleted_key(run)
+    collect(run, 12)
+    run.collect_other_key(1, 51, 0)
+    run.collect_other_key(2, 51, 0)
+    stamp_absent(run, (1, 2), past=12, future=51)
+    run.keep_stamp()
+    write(run, B1, 13, (3,))
+    write(run, B1, 14, (3,), DELETES)
+    own(run, Attempt(6), (2, 3))
+    accept(run, (2, 3), 60)
+    run.answer_write(60, (2, 3))
+    stamp_register(run, (2, 3), 60)
+    run.find_unchanged()
+
+
 # With all rules in place.
+
+
+@runs.reaches(c=12)
+def test_a_collected_key_is_unchanged_by_a_promise_and_an_identity_write(run):
+    deleted_key(run)
+    collect(run, 12)
+    stamp_absent(run, (1, 2), past=12, future=12)
+    run.keep_stamp()
+    own(run, B2, (1, 2))
+    stamp_absent(run, (1, 2), past=12)
+    run.find_unchanged()
+    accept(run, (1, 2), 20)
+    stamp_register(run, (1, 2), 20)
+    run.find_unchanged()
 
 
 @runs.reaches(c=11)
