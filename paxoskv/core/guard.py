@@ -24,7 +24,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from paxoskv.core import guard_operations, operations
 from paxoskv.core.guard_operations import Acquire, Change, Commit, Evict, Release, Reserve, Retry, Write
@@ -48,6 +48,8 @@ class Lock(Struct, frozen=True, gc=False, array_like=True):
     anchor_name: int
     decision: bytes = b""
     """On the anchor of a committed transaction: the other keys' writes. See `encode_decision`."""
+    is_marked: bool = False
+    """The transaction may take effect before its Commit, so readers wait for its decision (X29)."""
 
 
 class Place(Struct, frozen=True, gc=False, array_like=True):
@@ -108,7 +110,10 @@ def decode(encoded: bytes) -> Guard:
 
 def encode(lock: Lock | None, queue: tuple[Place, ...]) -> bytes:
     """Encode a guard. It is empty without a lock or a queue."""
-    return _encode((lock, queue)) if queue or lock is not None else b""
+    if lock is None:
+        return _encode((None, queue)) if queue else b""
+    # Without a mark, replicas of all releases store the same bytes.
+    return _encode((lock if lock.is_marked else astuple(lock)[:-1], queue))
 
 
 def check(encoded: bytes) -> None:
@@ -221,7 +226,10 @@ def _refuse(cell: Cell, guard: Guard, origin: int, version: int) -> Result:
 def _acquire(cell: Cell, guard: Guard, request: Acquire, origin: int, version: int) -> Result:
     if guard.lock is not None or guard.next_node not in (0, origin):
         return _refuse(cell, guard, origin, version) if request.waits else Result(LOCKED, None, 0)
-    cell.guard = encode(Lock(version, origin, request.attempt, request.anchor, request.anchor_name), guard.queue[1:])
+    cell.guard = encode(
+        Lock(version, origin, request.attempt, request.anchor, request.anchor_name, b"", request.is_marked),
+        guard.queue[1:],
+    )
     value = cell.value if request.returns_value else None
     return Result(OK, version.to_bytes(_NAME_BYTES) + (value or b""), cell.version, cell.expires_at)
 

@@ -9,6 +9,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from paxoskv.core.message import Key
 
@@ -16,6 +17,7 @@ Version = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 NodeId = Annotated[int, Meta(gt=0, lt=256)]
 _RETRY_HEADER_BYTES: Final = 17  # `core.retry` depends on this module, and so cannot be imported.
 _COPY_SIZES: Final = frozenset([_RETRY_HEADER_BYTES, _RETRY_HEADER_BYTES + 6])  # Without and with a digest.
+_ACQUIRE_TAG: Final = 0
 
 
 class Write(Struct, frozen=True, gc=False, array_like=True):
@@ -45,7 +47,7 @@ class Change(NamedTuple):
     receipts: tuple[Receipt, ...] = ()
 
 
-class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=0):
+class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=_ACQUIRE_TAG):
     """Lock the key for one attempt of a transaction."""
 
     anchor: bytes
@@ -60,6 +62,8 @@ class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=0):
     """The operation ids of a group's members whose own anchor is this key (X24)."""
     reports_used_ids: bool = False
     """Each id has its `resent` byte and any digest, and is checked by itself. It needs `features.GROUPED_RESENDS`."""
+    is_marked: bool = False
+    """See `guard.Lock`. It needs `features.CHECKED_READS`."""
 
 
 class Commit(Struct, frozen=True, gc=False, array_like=True, tag=1):
@@ -107,9 +111,16 @@ class Reserve(Struct, frozen=True, gc=False, array_like=True, tag=5):
 
 GuardOperation = Acquire | Commit | Release | Evict | Retry | Reserve
 
-encode: Final = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final[msgspec.msgpack.Decoder[GuardOperation]] = msgspec.msgpack.Decoder(GuardOperation)
 _DECISIONS: Final = msgspec.msgpack.Decoder(dict[Key, Change])
+
+
+def encode(request: GuardOperation) -> bytes:
+    """Encode an operation's argument. An Acquire without a mark has the same bytes as in earlier releases."""
+    if type(request) is Acquire and not request.is_marked:
+        return _encode((_ACQUIRE_TAG, *astuple(request)[:-1]))
+    return _encode(request)
 
 
 def decode(argument: bytes) -> GuardOperation:

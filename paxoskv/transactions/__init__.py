@@ -18,6 +18,7 @@ Any node may abort it before that write, or finish it afterwards.
 | `layer` | The layer's interface |
 | `coordinator`, `attempt`, `committer` | Run a `transaction`. Read `attempt` first |
 | `queue`, `group` | Decide when transactions start, and commit several as one |
+| `checks` | Check keys that a transaction has read and does not lock |
 | `snapshots` | Answer a read-only transaction without locks |
 | `program` | Evaluate a native client's transaction |
 | `reads`, `writes` | Complete ordinary operations that have met a lock |

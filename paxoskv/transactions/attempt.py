@@ -5,7 +5,7 @@ is sent, it has changed no value, so every error is definite and it may simply b
 """
 
 from bisect import insort
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from paxoskv.core import guard, guard_operations, receipts
@@ -39,6 +39,7 @@ class GroupNeeds(NamedTuple):
     spare_versions: Mapping[bytes, int]
     """How many versions to reserve beyond the lock's name (X26)."""
     reports_used_ids: bool = False
+    marked: Collection[bytes] = ()
 
 
 _NO_NEEDS: Final = GroupNeeds({}, {})
@@ -73,6 +74,7 @@ class TransactionAttempt:
         self.read_bytes = 0
         self.has_sent_commit = False
         self.has_met_conflict = False
+        self.marked = frozenset(needs.marked or transaction.marked_keys())
         self._services = services
         self._transaction = transaction
         self._needs = needs
@@ -90,7 +92,7 @@ class TransactionAttempt:
     # Rounds 1 and 2.
 
     def lock_all(self) -> Routine[Result | None]:
-        """Lock every key, even those that are only read (X3). Returns an error, or None.
+        """Lock every key, even one that it only reads (X3). Returns an error, or None.
 
         It also returns None once the values exceed READ_BYTES_MAX. The attempt waits only for a key above all that it
         holds, so there is no deadlock (X13).
@@ -158,15 +160,15 @@ class TransactionAttempt:
 
     def _acquire(self, keys: list[bytes], waits: bool) -> Routine[Result | None]:
         """Run one round of Acquires, and return any error. With `waits`, a refusal of the first key queues the node."""
-        services, (ids, spare_versions, reports) = self._services, self._needs
+        services, (ids, spare_versions, reports, _) = self._services, self._needs
         work = services.probes.work
         anchor, anchor_name = (self._anchor, self.name) if self.states else (b"", 0)
         reads, deadline = self._transaction.reads, self._transaction.operation.deadline
         operations: list[Operation] = []
         for key in keys:
-            is_first = not operations
+            queues, is_marked = waits and not operations, key in self.marked
             request = Acquire(
-                anchor, anchor_name, self._task.attempt, key in reads, waits and is_first, ids.get(key, ()), reports
+                anchor, anchor_name, self._task.attempt, key in reads, queues, ids.get(key, ()), reports, is_marked
             )
             operations.append(Operation(GUARD, key, guard_operations.encode(request), None, deadline))
             work[key, UNNAMED] = self._task

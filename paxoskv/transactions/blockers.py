@@ -77,6 +77,14 @@ class Blockers:
             key, deadline, lambda guard: guard.lock is None or guard.lock.name != name, lambda: False, _PROBE_S
         )
 
+    def await_decision(self, anchor: bytes, name: int, deadline: float) -> Routine[Result | None]:
+        """Wait until an anchor's lock is decided or gone. Returns None, or an error."""
+
+        def is_over(guard: Guard) -> bool:
+            return guard.lock is None or guard.lock.name != name or bool(guard.lock.decision)
+
+        return self._wait(anchor, deadline, is_over, lambda: False, _PROBE_S)
+
     def monitor(self, key: bytes) -> None:
         """Make sure that the key's guard goes away even if nobody waits for it (X16)."""
         if key not in self._monitored:

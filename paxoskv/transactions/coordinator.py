@@ -7,13 +7,13 @@ from paxoskv.core import errors
 from paxoskv.core.limits import Capacity
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import HOLD_MS_MAX, HOLD_MS_MIN, READ_BYTES_MAX
+from paxoskv.transactions import checks
 from paxoskv.transactions.attempt import TransactionAttempt, round_keys_max
 from paxoskv.transactions.caller import Caller
 from paxoskv.transactions.committer import Committer, Verdict
 from paxoskv.transactions.group import GroupCommit
 from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.queue import Queue
-from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.results import KEY_BUSY, NO_ROOM, OVERLOADED, definite, is_error, is_in_doubt, result_of
 from paxoskv.transactions.scheduler import Routine, Task
 from paxoskv.transactions.services import Services
@@ -33,13 +33,12 @@ class _Hold:
 class Coordinator:
     """The transactions of one node."""
 
-    def __init__(self, services: Services, reads: Reads, capacity: Capacity) -> None:
+    def __init__(self, services: Services, capacity: Capacity) -> None:
         self.in_flight = 0
         keys_max = round_keys_max(services.value_bytes_max)
         self.queue = Queue(services.scheduler, services.claims, keys_max, self._run, self._answer_member)
         self._services = services
         self._scheduler = services.scheduler
-        self._reads = reads
         self._capacity = capacity
         self._keys = 0
         self._bytes = 0
@@ -55,10 +54,11 @@ class Coordinator:
         if (hold := self._holds.pop(transaction.hold, None)) is not None:
             self._scheduler.wake(hold.task)
         if hold is not None and not transaction.begins_hold:
-            if transaction.keys == hold.member.transaction.keys:
+            held = hold.member.transaction
+            if transaction.keys == held.keys and (held.expects_checks or not transaction.marked_keys()):
                 hold.successor = transaction
             else:
-                # It needs other locks. At the end of the queue, it would find that its reads are out of date.
+                # It needs other locks, or marks. At the end of the queue, it would find that its reads are out of date.
                 self.queue.add(Member(transaction, hold.member.number))
             return
         may_skip_hold = transaction.holds_only_if_needed and not self.queue.is_in_use(transaction.keys)
@@ -69,7 +69,7 @@ class Coordinator:
 
     def _count(self, transaction: Transaction, sign: int) -> None:
         self.in_flight += sign
-        self._keys += sign * len(transaction.keys)
+        self._keys += sign * (len(transaction.keys) + len(transaction.checks))
         self._bytes += sign * transaction.size
 
     def _answer(self, transaction: Transaction, result: Result) -> None:
@@ -81,7 +81,7 @@ class Coordinator:
         self._answer(member.transaction, result)
 
     def _try_snapshot(self, transaction: Transaction) -> Routine[None]:
-        if (result := (yield from read_without_locks(self._services, self._reads, transaction))) is None:
+        if (result := (yield from read_without_locks(self._services, transaction))) is None:
             self.queue.add(Member(transaction))
         else:
             self._services.counters["snapshots"] += 1
@@ -92,7 +92,7 @@ class Coordinator:
             yield from GroupCommit(self._services, self.queue, group, self._answer_member).run(release)
         elif self._has_lost_caller(transaction := group.members[0].transaction):
             # To the client, this is a hold that has lapsed at once.
-            read = replace(transaction, hold=0, begins_hold=False, grouping=Grouping.IMMEDIATE)
+            read = replace(transaction, hold=0, begins_hold=False, expects_checks=False, grouping=Grouping.IMMEDIATE)
             self.queue.add(Member(read))
         else:
             yield from self._run_alone(group.members[0], release)
@@ -138,12 +138,20 @@ class Coordinator:
         self, transaction: Transaction, attempt: TransactionAttempt, committer: Committer
     ) -> Routine[Verdict]:
         """Even an outcome without writes is committed, which shows that its reads were one snapshot (X4)."""
+        outcome: Outcome | Result | None = None
         if attempt.read_bytes > READ_BYTES_MAX:
-            outcome: Outcome | None = too_large("read", READ_BYTES_MAX, transaction.remedy)
-        else:
+            outcome = too_large("read", READ_BYTES_MAX, transaction.remedy)
+        elif transaction.checks:
+            deadline = transaction.operation.deadline
+            found = yield from checks.read_checked(self._services, [transaction], attempt.states, deadline)
+            outcome = checks.find_failure(transaction, found, attempt.states)
+        if isinstance(outcome, Result):
+            return Verdict(outcome)
+        if outcome is None:
             outcome = yield from self._services.evaluate(transaction, attempt.states)
         if outcome is None or outcome is NO_ROOM:
             return Verdict(result_of(outcome))
+        assert not transaction.has_unlocked_checks or attempt.marked.issuperset(outcome.writes), "(X29)"
         return (yield from committer.commit(attempt, outcome))
 
     # Holds.

@@ -4,7 +4,7 @@ To other nodes a group is one transaction. Its members overlap in time, so any o
 not committed here has had no effect, and returns to the queue (X27).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from paxoskv.core import transaction as requests
@@ -23,6 +23,7 @@ from paxoskv.core.retry import (
     without_acknowledgements,
 )
 from paxoskv.core.transaction import READ_BYTES_MAX
+from paxoskv.transactions import checks
 from paxoskv.transactions.attempt import GroupNeeds, TransactionAttempt
 from paxoskv.transactions.committer import Committer, Verdict, result_of_other_copy
 from paxoskv.transactions.members import Group, Member
@@ -45,6 +46,7 @@ _EVALUATION_S: Final = 0.05
 
 _MEETS_LOCK: Final = RareBranch("member leaves its group for a locked key", "transactions")
 _MEETS_COPY: Final = RareBranch("member leaves its group for a used id", "transactions")
+_CHECKS_WRITTEN_KEY: Final = RareBranch("member checks a key that its group has written", "transactions")
 _SHARES_KEY: Final = RareBranch("group writes a key twice", "transactions")
 
 
@@ -76,7 +78,8 @@ class GroupCommit:
         attempt = TransactionAttempt(services, whole, max([member.attempts for member in group.members]), needs)
         verdict = Verdict(None)
         if (yield from self._lock(attempt)):
-            outcome = yield from self._evaluate(attempt)
+            failed = yield from self._check(attempt, whole.operation.deadline)
+            outcome = yield from self._evaluate(attempt, failed)
             if self._results:
                 verdict = yield from Committer(services, whole).commit(attempt, outcome)
                 self._conclude(verdict)
@@ -109,7 +112,9 @@ class GroupCommit:
             for key in transaction.writes:
                 writers[key] = writers.get(key, 0) + 1
         spare_versions = {key: count - 1 for key, count in writers.items() if count > 1}
-        return GroupNeeds(ids, spare_versions, self._queue.groups_resends)
+        # All members take effect when the checks begin. A key that another member needs may still end up unlocked.
+        is_early = any([member.transaction.has_unlocked_checks for member in self._members])
+        return GroupNeeds(ids, spare_versions, self._queue.groups_resends, writers if is_early else ())
 
     def _combine(self) -> Transaction:
         """Return the group as one transaction without an id. It lasts as long as any member."""
@@ -159,14 +164,30 @@ class GroupCommit:
         else:
             self._return(member, is_alone=True)  # Its own Commit will tell (X10).
 
-    def _evaluate(self, attempt: TransactionAttempt) -> Routine[Outcome]:
+    def _check(self, attempt: TransactionAttempt, deadline: float) -> Routine[set[Member]]:
+        """Check the keys of all members at once (X28), and return the members whose checks have failed."""
+        failed: set[Member] = set()
+        if checking := [member for member in self._members if member.transaction.checks]:
+            transactions = [member.transaction for member in checking]
+            found = yield from checks.read_checked(self._services, transactions, attempt.states, deadline)
+            for member in [each for each in checking if each in self._members]:
+                failure = checks.find_failure(member.transaction, found, attempt.states)
+                if isinstance(failure, Result):
+                    self._finish(member, failure)
+                elif failure is not None:
+                    failed.add(member)
+        return failed
+
+    def _evaluate(self, attempt: TransactionAttempt, failed: set[Member]) -> Routine[Outcome]:
         """Evaluate the members in order. Those whose outcomes come later are evaluated at the same time."""
         services = self._services
         draft = _Draft(attempt, requests.bytes_max(services.value_bytes_max))
         running: dict[Member, list[Outcome]] = {}
         running_keys: set[bytes] = set()
         for member in list(self._members):
-            if not running_keys.isdisjoint(member.transaction.keys):
+            if member in failed or draft.has_written_any(member.transaction.checks):
+                self._include(member, checks.FAILED_CHECK, draft)
+            elif not running_keys.isdisjoint(member.transaction.keys):
                 self._return(member)
             elif outcomes := services.start_evaluation(member.transaction, draft.states_for(member.transaction)):
                 self._include(member, outcomes[0], draft)
@@ -181,9 +202,14 @@ class GroupCommit:
                 self._include(member, outcomes[0], draft)
             elif member in self._members:
                 self._return(member, is_alone=True)
+        assert not attempt.marked or attempt.marked.issuperset(draft.writes), "(X29)"
         return Outcome(OK, b"", draft.writes, draft.receipts)
 
     def _include(self, member: Member, outcome: Outcome, draft: "_Draft") -> None:
+        """The order of these calls is the members' serial order, also for those that were evaluated earlier."""
+        if draft.has_written_any(member.transaction.checks):  # X31
+            _CHECKS_WRITTEN_KEY.hit()
+            outcome = checks.FAILED_CHECK
         if outcome is NO_ROOM:
             self._finish(member, result_of(outcome))
         elif draft.add(member.transaction, outcome):
@@ -257,6 +283,10 @@ class _Draft:
     def states_for(self, transaction: Transaction) -> dict[bytes, FoundKey]:
         """Return the input of a member's evaluation."""
         return {key: self._states[key] for key in transaction.keys}
+
+    def has_written_any(self, keys: Collection[bytes]) -> bool:
+        """Whether a member has written one of the keys."""
+        return bool(keys) and not self.writes.keys().isdisjoint(keys)
 
     def add(self, transaction: Transaction, outcome: Outcome) -> bool:
         """Apply a member's outcome. Returns False, having changed nothing, if the group cannot take it."""

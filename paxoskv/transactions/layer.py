@@ -91,6 +91,7 @@ class TransactionLayer:
             probes,
             blockers,
             recovery,
+            self._reads,
             self.reports,
             ids,
             SettledIds(),
@@ -99,7 +100,7 @@ class TransactionLayer:
             capacity.answer_bytes,
             wake,
         )
-        self._coordinator = Coordinator(services, self._reads, capacity)
+        self._coordinator = Coordinator(services, capacity)
         self._inbox: list[tuple[int, Notes]] = []
         self.is_active = False
         """False only while the layer has no work at all. The driver need not call `admit`, `has_work` or `deadline`."""

@@ -41,6 +41,8 @@ def build(
     if writes:  # Nothing is stored of a transaction that only reads.
         # Rights follow from these fields. Copies of one request agree on them, but not on the hold.
         shape = transaction.encode([(action.kind, action.key, action.condition is None) for action in actions])
+        if request.checks or request.is_brief:
+            shape += transaction.encode((sorted(request.checks), request.is_brief))
         digest = blake2b(shape, digest_size=_DIGEST_BYTES).digest()
     assert type(operation.argument) is bytes
     return Transaction(
@@ -57,6 +59,8 @@ def build(
         hold_s=request.hold_ms / 1000,
         grouping=Grouping.NEVER if request.begins_hold else Grouping.IMMEDIATE,
         writes=writes,
+        checks=request.checks,
+        expects_checks=request.expects_checks,
     )
 
 
@@ -66,6 +70,7 @@ def _evaluate(
     states = dict(before)
     writes: dict[bytes, Write] = {}
     results: list[Result] = []
+    numbers: list[int] = []
     limit = transaction.bytes_max(value_bytes_max)
     copied = returned = 0
     for position, action in enumerate(request.actions):
@@ -88,7 +93,9 @@ def _evaluate(
             shown = before[key].value if shows_value else None
             stored = Result(result.status, shown, before[key].version, before[key].expires_at)
             return Outcome(result.status, transaction.encode(Answer([stored], position)))
-        if request.wants_results:
+        if request.is_brief:
+            numbers.append(result.value if type(result.value) is int else result.status)
+        elif request.wants_results:
             results.append(result)
             returned += len(result.value) if type(result.value) is bytes else 0
         if returned > limit:
@@ -96,7 +103,7 @@ def _evaluate(
         if copied > _COPIES_MAX * limit:
             return too_large("compute", _COPIES_MAX * limit)
     is_held = request.begins_hold and any([state.next_version for state in before.values()])
-    answer = transaction.encode(Answer(results, None, is_held))
+    answer = transaction.encode(Answer(results, None, is_held, numbers))
     return too_large("return", limit) if len(answer) > limit else Outcome(OK, answer, writes)
 
 

@@ -83,7 +83,7 @@ class Queue:
         if (retry := member.transaction.operation.retry) and retry[ID_BYTES]:
             member.may_share &= self.groups_resends
         if self.placement is not None and len(self.placement.groups) > 1:
-            shards = [self.placement.replicas(key) for key in member.transaction.keys]
+            shards = [self.placement.replicas(key) for key in (*member.transaction.keys, *member.transaction.checks)]
             # The anchor's shard counts separately, because its failure also keeps the other keys locked (X7).
             member.shards = shards[0], frozenset(shards)
         self._arrived.append(member)

@@ -4,7 +4,7 @@ The backup reads those keys again, until no transaction has interfered with that
 ask members to delay new transactions for a moment.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from paxoskv.transactions.scheduler import Routine, Scheduler
@@ -92,14 +92,16 @@ class CommitReports:
         """Stop recording for a backup."""
         self._reports.pop(report_id, None)
 
-    def record(self, states: Mapping[bytes, FoundKey], reserved: int = 0) -> None:
+    def record(self, states: Mapping[bytes, FoundKey], reserved: int = 0, checked: Collection[bytes] = ()) -> None:
         """Note a transaction's keys, and the highest version that it has reserved (X26), before its Commit is sent.
 
         Those that it does not change count too. If it deletes an absent key, a backup must not keep an older value.
+        A transaction with `checked` keys is noted before it reads them again, because it takes effect then (X28).
         """
         for report_id, report in list(self._reports.items()):
-            for key, state in states.items():
+            for state in states.values():
                 report.highest_version = max(report.highest_version, state.next_version, reserved)
+            for key in (*states, *checked):
                 if key not in report.keys:
                     report.keys[key] = None
                     report.bytes += _KEY_BYTES + len(key)

@@ -8,6 +8,7 @@ from paxoskv.core.retry import SettledIds, WriteIds
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.probes import LockProbes
+from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
 from paxoskv.transactions.results import NO_ROOM
@@ -28,6 +29,7 @@ class Services:
     probes: LockProbes
     blockers: Blockers
     recovery: Recovery
+    reads: Reads
     reports: CommitReports
     ids: WriteIds
     """Operation ids for transactions whose client sends none."""

@@ -1,65 +1,72 @@
 """Answers a read-only transaction without locks, if its keys do not change while they are read twice (X9)."""
 
 from paxoskv.core import guard
-from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
+from paxoskv.core.stamps import Seen, StampedGet, is_unchanged
 from paxoskv.core.transaction import READ_BYTES_MAX
+from paxoskv.transactions import checks
 from paxoskv.transactions.attempt import read_window
-from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.results import OVERLOADED, definite, is_error, result_of
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import FoundKey, Transaction
 
+_Pass = list[tuple[Result, Seen | None]]
+"""For each key, its value and what to compare with another read."""
 
-def read_without_locks(services: Services, reads: Reads, transaction: Transaction) -> Routine[Result | None]:
+
+def read_without_locks(services: Services, transaction: Transaction) -> Routine[Result | None]:
     """Evaluate a read-only transaction on keys that are quiet. Returns None if it needs locks (X9)."""
     keys, deadline = transaction.keys, transaction.operation.deadline
-    if len(keys) == 1:
-        found: list[Result] | None = [(yield from reads.read(keys[0], deadline, None, False))]
-    else:
-        found = yield from _read_quiet(services, keys, deadline)
-        if found is not None and not is_error(found[-1]):
-            versions = _versions(found)
-            found = None  # Only one pass's values are counted as retained.
-            found = yield from _read_quiet(services, keys, deadline)
-            # Versions never repeat, so every key had this value at a moment between the two passes.
-            if found is not None and not is_error(found[-1]) and _versions(found) != versions:
-                found = None
-    if found is None:
-        return None
-    if is_error(found[-1]):
-        return definite(found[-1])
+    if not isinstance(found := (yield from _read_snapshot(services, keys, deadline)), list):
+        return None if found is None else definite(found)
     states = {}
-    for key, result in zip(keys, found, strict=True):
+    for key, (result, _) in zip(keys, found, strict=True):
         assert not isinstance(result.value, int)
         states[key] = FoundKey(result.value, result.version, result.expires_at, 0)
+    if transaction.checks:
+        # The moment of the snapshot lies between the caller's reads and these.
+        others = [key for key in transaction.checks if key not in states]
+        later = yield from checks.read_again(services, others, (), deadline)
+        later.update(zip(keys, [seen for _, seen in found], strict=True))
+        if (failure := checks.find_failure(transaction, later, states)) is not None:
+            return failure if isinstance(failure, Result) else result_of(failure)
     return result_of((yield from services.evaluate(transaction, states)))
 
 
-def _read_quiet(services: Services, keys: tuple[bytes, ...], deadline: float) -> Routine[list[Result] | None]:
-    """Read all keys, ending with an error if there is one. Returns None if a key is locked, absent or too much.
+def _read_snapshot(services: Services, keys: tuple[bytes, ...], deadline: float) -> Routine[_Pass | Result | None]:
+    """Return the keys as they were at one moment, or an error, or None if that needs locks."""
+    if len(keys) == 1:
+        get = StampedGet(keys[0], deadline)
+        result = yield from services.reads.read(get, None, False)
+        return result if is_error(result) else [(result, get.seen(result))]
+    if not isinstance(found := (yield from _read_quiet(services, keys, deadline)), list):
+        return found
+    earlier = [seen for _, seen in found]
+    found = None  # Only one pass's values are counted as retained.
+    if not isinstance(found := (yield from _read_quiet(services, keys, deadline)), list):
+        return found
+    # A key that has not changed had this value at the moment between the two passes.
+    is_quiet = all([is_unchanged(first, second) for first, (_, second) in zip(earlier, found, strict=True)])
+    return found if is_quiet else None
 
-    An absent key has no version, so it may have existed between two reads.
-    """
-    found: list[Result] = []
+
+def _read_quiet(services: Services, keys: tuple[bytes, ...], deadline: float) -> Routine[_Pass | Result | None]:
+    """Read all keys once. Returns an error, or None if a key is locked or the values are too large."""
+    found: _Pass = []
     size = 0
     while (start := len(found)) < len(keys):
-        gets = [Operation(GET, key, deadline=deadline) for key in keys[start : start + read_window(start, size)]]
-        for each in (yield from services.scheduler.execute_all(gets)):
-            seen, result = guard.split(each)
-            found.append(result)
+        gets = [StampedGet(key, deadline) for key in keys[start : start + read_window(start, size)]]
+        for get, each in zip(gets, (yield from services.scheduler.execute_all(gets)), strict=True):
+            guarded, result = guard.split(each)
             if is_error(result):
-                return found
-            if seen.lock is not None or type(result.value) is not bytes:
+                return result
+            if guarded.lock is not None:
                 return None
-            size += len(result.value)
+            found.append((result, get.seen(result)))
+            size += len(result.value) if type(result.value) is bytes else 0
         if size > READ_BYTES_MAX:
             return None
         if not services.may_retain(size):
-            return [OVERLOADED]
+            return OVERLOADED
     return found
-
-
-def _versions(results: list[Result]) -> list[int]:
-    return [result.version for result in results]

@@ -88,15 +88,26 @@ class Transaction:
     """How long the client asks a hold to last."""
     grouping: Grouping = Grouping.NEVER
     writes: Collection[bytes] = ()
-    """The keys that the evaluation may write, for which a group reserves versions."""
+    """The keys that the evaluation may write. A group reserves versions for them, and checks need marks on them."""
     caller: Caller | None = None
     """The connection of a native client."""
     checks: Mapping[bytes, Seen] = field(default_factory=dict)
-    """What earlier reads have found, which must not have changed once all locks are held.
+    """What earlier reads have found. If a key may have changed once all locks are held, the outcome is FAILED_CHECK.
 
-    These keys need not be among `keys`. Otherwise the outcome is CONDITION_FAILED, without an evaluation. For a key that
-    is among them, the version 0 only requires it to be absent now.
+    A key that is not among `keys` needs `features.CHECKED_READS`. For one that is, the version 0 only requires it to be
+    absent now. An evaluation may have run before its group finds that a check fails.
     """
+    expects_checks: bool = False
+    """See `core.transaction.Request`."""
+
+    @property
+    def has_unlocked_checks(self) -> bool:
+        """Whether it checks a key that it does not lock, and so takes effect before its Commit (X28)."""
+        return bool(self.checks) and not self.checks.keys() <= set(self.keys)
+
+    def marked_keys(self) -> Collection[bytes]:
+        """Return the keys whose locks must be marked (X29). A hold does not know yet which of them will be written."""
+        return self.keys if self.expects_checks else self.writes if self.has_unlocked_checks else ()
 
     def stored_form(self, outcome: Outcome) -> bytes:
         """Return what the result table keeps of an outcome (X10)."""

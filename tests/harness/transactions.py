@@ -18,6 +18,7 @@ from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
 from paxoskv.core.retry import WriteIds
 from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.core.stamps import Stamp, StampedGet
 from paxoskv.core.transaction import CHECK, Action, Request
 from paxoskv.transactions import program
 from paxoskv.transactions.layer import TransactionLayer
@@ -272,12 +273,14 @@ class World:
             if operation.retry:
                 register.table.record(operation.retry, result)
         self._expire(register.cell)
+        if isinstance(operation, StampedGet) and (register.cell.value is None or register.cell.guard):
+            operation.stamp = Stamp(0, register.cell.modified, version)
         step.result = result
         return result
 
     def _expire(self, cell):
         if 0 != cell.expires_at <= self.wall_ms and not guard.is_locked(cell.guard):
-            cell.value, cell.expires_at = None, 0
+            cell.value, cell.modified, cell.expires_at = None, next(self._versions), 0
 
     def complete(self, step):
         """Execute an operation unless it has executed, and deliver its result."""

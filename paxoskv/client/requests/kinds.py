@@ -8,7 +8,7 @@ from msgspec import Struct
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.policy import READ, SCAN, SMALL_BYTES, TRANSACTION, WRITE, keys_s
-from paxoskv.core import operations, transaction
+from paxoskv.core import features, operations, transaction
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.operations import GET, Argument, Expiry
 
@@ -127,6 +127,8 @@ class TransactionRequest:
         self.is_read = not any([action.writes for action in request.actions])
         self.has_hold = bool(request.hold)
         self._actions = request.actions
+        self._checked_keys = request.checks
+        self._needs_checked_reads = request.needs_checked_reads
         self._gated_kinds = {self.kind, *[each.kind for each in request.actions if each.kind in _GATED_KINDS]}
         """The kinds in it that need a feature."""
         self._encoded = transaction.encode_request(request)
@@ -134,12 +136,15 @@ class TransactionRequest:
         """The limits that the request is known to meet."""
         self.size = len(self._encoded)
         self.is_large = self.size > SMALL_BYTES
-        self.keys_s = keys_s(len(keys))
+        self.keys_s = keys_s(len(keys) + len(request.checks))
         self.on_late_reply: Callable[..., None] | None = None
         """If set, it gets the link and the reply of each copy that has not delivered the result."""
         self.begins_hold = request.begins_hold
 
     def is_supported(self, connection: Connection) -> bool:
+        hello = connection.hello
+        if self._needs_checked_reads and (hello is None or features.CHECKED_READS not in hello.capabilities):
+            return False
         return all([_has_feature_of(kind, connection) for kind in self._gated_kinds])
 
     def check_limits(self, link: Link) -> None:
@@ -150,6 +155,8 @@ class TransactionRequest:
             return
         for action in self._actions:
             link.check(action.key, action.argument, action.condition)
+        for key in self._checked_keys:
+            link.check(key, None, None)
         if (size := len(self._encoded)) > (limit := transaction.bytes_max(hello.value_bytes_max)):
             raise OutOfLimits(f"a transaction has at most {limit} bytes, this one {size}; split it into smaller ones")
         self._checked = limits

@@ -17,13 +17,18 @@ from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
 from paxoskv.core import errors, features, operations, transaction
 from paxoskv.core.errors import ConditionFailed, OutcomeUnknown, OutOfLimits, PaxosKVError, ProtocolError, Unavailable
-from paxoskv.core.operations import GET, OK
+from paxoskv.core.operations import CONDITION_FAILED, GET, OK
 from paxoskv.core.results import Result
+from paxoskv.core.stamps import Seen
 from paxoskv.core.transaction import ACTIONS_MAX, CHECK, HOLD_MS_MIN, KEYS_MAX, Action, Answer, Request
 from paxoskv.wire.net.machine import current_machine
 
 _RENEWAL_POLL_S: Final = 0.005
 _RELEASE_S: Final = 1.0
+
+
+class CheckFailed(Exception):
+    """A key among a request's `checks` may have changed, so the transaction has had no effect."""
 
 
 class Hold(NamedTuple):
@@ -64,10 +69,12 @@ async def execute(
     *,
     wants_results: bool = True,
     hold: Hold | None = None,
+    checks: dict[bytes, Seen] | None = None,
 ) -> list[Result]:
     """Run a transaction. `fences` supply the conditions of the CHECK actions at their positions.
 
-    If a fence's condition fails only because its key was renewed, the transaction is sent again.
+    If a fence's condition fails only because its key was renewed, the transaction is sent again. With `checks`,
+    it may raise CheckFailed.
     """
     loop = client._start()
     client._router.check_open()
@@ -81,11 +88,14 @@ async def execute(
             for position, fence in fences.items():
                 fence.check_owner(client)
                 actions[position] = Action(CHECK, fence.tenure.key, None, fence.condition())
-            request = Request(actions, wants_results, 0 if hold is None else hold.number)
+            request = Request(actions, wants_results, 0 if hold is None else hold.number, checks=checks or {})
             # A last-moment attempt would turn a definite failure into an unknown outcome.
             seconds = max(deadline - loop.time(), timeout / 4) if fences else timeout
             try:
-                return (await _send(client, loop, request, None if hold is None else hold.link, seconds))[0].results
+                answer, _ = await _send(client, loop, request, None if hold is None else hold.link, seconds)
+                if answer.has_failed_check:
+                    raise CheckFailed
+                return answer.results
             except ConditionFailed as conflict:
                 if conflict.action is None or conflict.action not in fences:
                     raise
@@ -140,6 +150,7 @@ async def begin_hold(
     only_if_needed: bool,
     hold_ms: int,
     convert: Callable[[Result], Entry] = entry_of,
+    expects_checks: bool = False,
 ) -> tuple[Hold | None, dict[bytes, Entry]]:
     """Have a node hold distinct keys, and return the state of those among `reads`. They include those of `fences`.
 
@@ -150,7 +161,9 @@ async def begin_hold(
     number = 1 + current_machine().rng.getrandbits(62)
     actions = [Action(GET if key in reads else CHECK, key) for key in keys]
     is_longer = hold_ms > HOLD_MS_MIN and client._router.has_feature(features.TRANSACTION_GROUPS)
-    request = Request(actions, True, number, True, only_if_needed, hold_ms if is_longer else 0)
+    request = Request(
+        actions, True, number, True, only_if_needed, hold_ms if is_longer else 0, expects_checks=expects_checks
+    )
     turns = await _take_turns(client, fences, timeout) if fences else ()
     try:
         answer, link = await _send(client, loop, request, None, timeout)
@@ -178,8 +191,8 @@ async def _send(
     client: Owner, loop: asyncio.AbstractEventLoop, request: Request, link: Link | None, timeout: float
 ) -> tuple[Answer, Link]:
     """Try `link` first. Returns the answer, and the link that has delivered it."""
-    if len(request.actions) > KEYS_MAX:
-        check_counts(len(request.keys()), len(request.actions))
+    if len(request.actions) + len(request.checks) > KEYS_MAX:
+        check_counts(request.count_keys(), len(request.actions))
     carried = TransactionRequest(request)
     if request.begins_hold:
         carried.on_late_reply = functools.partial(_release_unused_hold, request)
@@ -215,8 +228,12 @@ def decode_answer(request: Request, status: int, encoded: bytes) -> Answer | Non
         answer = transaction.decode_answer(encoded)
     except (msgspec.DecodeError, TypeError):
         return None
-    if answer.failed is None:
-        fits = status == OK and len(answer.results) == (len(request.actions) if request.wants_results else 0)
+    if answer.has_failed_check:
+        fits = status == CONDITION_FAILED and bool(request.checks) and answer.failed is None and not answer.results
+    elif answer.failed is None:
+        count = len(request.actions)
+        counts = (0, count) if request.is_brief else (count if request.wants_results else 0, 0)
+        fits = status == OK and (len(answer.results), len(answer.numbers)) == counts
     else:
         fits = status in errors.FAILURES and len(answer.results) == 1 and 0 <= answer.failed < len(request.actions)
     return answer if fits else None

@@ -2,7 +2,7 @@
 
 from paxoskv.core import errors, transaction
 from paxoskv.core.context import TIME_UNKNOWN
-from paxoskv.core.operations import GET, PUT, Operation
+from paxoskv.core.operations import GET, KINDS, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import is_well_formed
 from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Request
@@ -32,6 +32,12 @@ def admit_transaction(
         return refusal(errors.BadRequest, f"malformed transaction: {malformed}")
     if reason := _check_request(operation, request):
         return refusal(errors.BadRequest, reason)
+    if request.needs_checked_reads and (error := policy.check_checked_reads()) is not None:
+        return error
+    if request.checks and (
+        refused := policy.check_operations([Operation(GET, key) for key in request.checks], session)
+    ):
+        return refused[0][1]
     equivalents = [_equivalent(action, session) for action in request.actions]
     if refused := policy.check_operations(equivalents, session):
         first, error = refused[0]
@@ -45,15 +51,21 @@ def admit_transaction(
 def _check_request(operation: Operation, request: Request) -> str:
     """Return why a request is invalid, or nothing."""
     actions, keys = request.actions, request.keys()
-    if not 0 < len(actions) <= ACTIONS_MAX or len(keys) > KEYS_MAX:
+    if not 0 < len(actions) <= ACTIONS_MAX or (request.count_keys() if request.checks else len(keys)) > KEYS_MAX:
         return f"a transaction has 1 to {KEYS_MAX} keys and at most {ACTIONS_MAX} actions; split it into smaller ones"
     if operation.key != keys[0] or not is_well_formed(operation.retry):
         return "a transaction needs its smallest key as the request's key, and a valid operation id or none"
     if request.begins_hold and not request.hold:
         return "a transaction that begins a hold needs a number for it"
+    if request.checks if request.begins_hold else request.expects_checks:
+        return "a transaction that begins a hold has no checks, and no other can announce any"
+    if request.checks and not {key for key, seen in request.checks.items() if seen == 0}.issubset(keys):
+        return "the check of an absent key needs its stamp, or an action on that key"
     for position, action in enumerate(actions):
         if not action.is_well_formed() or (request.begins_hold and action.writes):
             return f"action {position} of the transaction has a wrong kind, argument, condition or expiry"
+        if request.is_brief and action.kind != CHECK and bytes in KINDS[action.kind].results:
+            return f"action {position} of the transaction returns a value, so the answer cannot be brief"
     return ""
 
 
