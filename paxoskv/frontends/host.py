@@ -128,5 +128,5 @@ class Host(Protocol):
     def begin(self, transaction: Transaction, needs: Sequence[Operation], session: Session) -> None:
         """Start a transaction that the front end evaluates, if `submit` would accept all of `needs`.
 
-        `needs` must cover the transaction's keys. The transaction's own operation gets the result, and is not counted.
+        `needs` must cover the keys that it locks or checks. Its own operation gets the result, and is not counted.
         """
