@@ -206,7 +206,8 @@ class TransactionAttempt:
     def _await_turn(self, key: bytes) -> Routine[Result | None]:
         services = self._services
         services.probes.work[key, PLACE] = self._task
-        found = yield from services.blockers.await_turn(key, self._transaction.operation.deadline, False)
+        next_keys = self._transaction.keys[len(self.states) + 1 :]
+        found = yield from services.blockers.await_turn(key, self._transaction.operation.deadline, False, next_keys)
         del services.probes.work[key, PLACE]
         if isinstance(found, Result):
             services.blockers.monitor(key)  # The node may still have a place.

@@ -4,7 +4,7 @@ A waiter reads the key, and then probes the blocking node every few milliseconds
 the waiter reads again. Usually the blocker has just finished. If it is still there, the waiter removes it.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from paxoskv.core import guard as guards
@@ -55,10 +55,15 @@ class Blockers:
         self._monitored: dict[bytes, bool] = {}
         """For each monitored key, whether a guard was met since its monitor last began to read."""
 
-    def await_turn(self, key: bytes, deadline: float, is_write: bool) -> Routine[Guard | Result]:
+    def await_turn(
+        self, key: bytes, deadline: float, is_write: bool, next_keys: Sequence[bytes] = ()
+    ) -> Routine[Guard | Result]:
         """Wait until the owner of the key's claim should try again. Returns the last guard seen, or an error.
 
         That is also the case once the node has lost its place: the refusal will queue it again (X14).
+
+        `next_keys` are those that the caller will lock afterwards. A failed transaction may have left a lock on each,
+        and to find those one by one would take a probe's timeout apiece.
         """
         last = guards.UNGUARDED
 
@@ -68,7 +73,9 @@ class Blockers:
             is_open = guard.lock is None and (is_write or guard.next_node == self._node)
             return is_open or not guard.ticket_of(self._node)
 
-        failure = yield from self._wait(key, deadline, is_over, lambda: self._claims.is_called(key), _PROBE_S)
+        failure = yield from self._wait(
+            key, deadline, is_over, lambda: self._claims.is_called(key), _PROBE_S, next_keys
+        )
         return failure or last
 
     def await_release(self, key: bytes, name: int, deadline: float) -> Routine[Result | None]:
@@ -103,7 +110,13 @@ class Blockers:
         del self._monitored[key]
 
     def _wait(
-        self, key: bytes, deadline: float, is_over: Callable[[Guard], bool], stop: Callable[[], bool], interval_s: float
+        self,
+        key: bytes,
+        deadline: float,
+        is_over: Callable[[Guard], bool],
+        stop: Callable[[], bool],
+        interval_s: float,
+        next_keys: Sequence[bytes] = (),
     ) -> Routine[Result | None]:
         """Read the key until `is_over` holds for its guard, which it must for an empty one, or `stop` is true."""
         scheduler, suspect = self._scheduler, None
@@ -122,7 +135,7 @@ class Blockers:
                 continue
             suspect = None
             if guard.lock is not None:
-                failure = yield from self._recovery.remove_lock(key, guard.lock, deadline)
+                failure = yield from self._recovery.remove_lock(key, guard.lock, deadline, next_keys)
             else:
                 failure = yield from self._recovery.remove_place(key, blocker.ticket, deadline)
             if failure is not None:

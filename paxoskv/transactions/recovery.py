@@ -3,13 +3,13 @@
 Every step names its lock, so any number of nodes may do this at once, and at any time.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from paxoskv.core import guard, guard_operations
 from paxoskv.core.guard import Decision, Lock
 from paxoskv.core.guard_operations import Evict, GuardOperation, Release
-from paxoskv.core.operations import GUARD, LOCKED, OK, Operation
+from paxoskv.core.operations import GET, GUARD, LOCKED, OK, Operation
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.transactions.probes import LockProbes
@@ -21,6 +21,7 @@ STEP_S_MAX: Final = 3.0
 _FINISHES: Final = RareBranch("recovery finishes a decided transaction", "transactions")
 _FINISHES_GROUP: Final = RareBranch("recovery finishes a group", "transactions")
 _SENDS_MAX: Final = 3
+_READS_MAX: Final = 256
 
 
 class _Resolution:
@@ -45,13 +46,22 @@ class Recovery:
         self._counters = counters
         self._running: dict[tuple[bytes, int], _Resolution] = {}
 
-    def remove_lock(self, key: bytes, lock: Lock, deadline: float) -> Routine[Result | None]:
-        """Abort or finish the lock's transaction, and then remove the lock (X5)."""
-        if not lock.anchor:
-            return (yield from self._await_resolution(key, lock.name, deadline))
-        failure = yield from self._await_resolution(lock.anchor, lock.anchor_name, deadline)
-        # The anchor's lock is gone, so a lock that is still here will never have a value (X7).
-        return failure or (yield from self.submit_all({key: Release(lock.name)}, deadline))
+    def remove_lock(
+        self, key: bytes, lock: Lock, deadline: float, next_keys: Sequence[bytes] = ()
+    ) -> Routine[Result | None]:
+        """Abort or finish the lock's transaction, and then remove the lock (X5), and any that it has on `next_keys`."""
+        anchor, name = (lock.anchor, lock.anchor_name) if lock.anchor else (key, lock.name)
+        if (failure := (yield from self._await_resolution(anchor, name, deadline))) is not None:
+            return failure
+        # The anchor's lock is gone, so a lock that is still there will never have a value (X7).
+        releases: dict[bytes, GuardOperation] = {key: Release(lock.name)} if lock.anchor else {}
+        for start in range(0, len(next_keys), _READS_MAX):
+            gets = [Operation(GET, each, deadline=deadline) for each in next_keys[start : start + _READS_MAX]]
+            for get, result in zip(gets, (yield from self._scheduler.execute_all(gets)), strict=True):
+                other = guard.split(result)[0].lock
+                if other is not None and (other.anchor, other.anchor_name) == (anchor, name):
+                    releases[get.key] = Release(other.name)
+        return (yield from self.submit_all(releases, deadline))
 
     def remove_place(self, key: bytes, ticket: int, deadline: float) -> Routine[Result | None]:
         """Remove a node from the key's queue."""
