@@ -24,7 +24,7 @@ from paxoskv.transactions.transaction import FoundKey, Transaction
 # Keys that are locked or read at once.
 _WINDOW_MAX: Final = 256
 _WINDOW_MIN: Final = 8
-_FIRST_READS: Final = 32
+_FIRST_READS: Final = 128
 # What one round of locks may return at worst. An engine's output backlog limits only gets.
 _ROUND_BYTES_MAX: Final = 256 * 1024 * 1024
 _ATTEMPT_MAX: Final = 255

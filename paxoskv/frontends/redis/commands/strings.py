@@ -48,7 +48,7 @@ from paxoskv.frontends.redis.commands.table import (
     each_key,
     in_windows,
     integer,
-    read_window,
+    reads_per_round,
     value_of,
     worst_failure,
     write_failure,
@@ -237,7 +237,9 @@ def mget(session: Session, arguments: Arguments) -> Plan:
         found.append(latest)
         return replies.error(REPLY_TOO_LARGE) if size > REPLY_BYTES_MAX else None
 
-    plan = in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), read_window(count))
+    plan = in_windows(
+        arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), reads_per_round(count)
+    )
     plan.built_bytes = lambda: size
     return make_atomic(session, plan, count)
 

@@ -471,7 +471,7 @@ class _Windows:
         return self._finish(protocol) if self._offset >= len(self._arguments) else self.plan()
 
 
-def read_window(count: int) -> int:
+def reads_per_round(count: int) -> int:
     """Return the window for reading this many keys. A read that can be atomic has one round."""
     return KEYS_MAX if count <= KEYS_MAX else WINDOW_LARGE
 
@@ -493,7 +493,7 @@ def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], chang
         count += sum([counts(result) for result in results])
         return failed
 
-    window = WINDOW if changes else read_window(len(keys))
+    window = WINDOW if changes else reads_per_round(len(keys))
     return in_windows(keys, each_key(kind), take, lambda protocol: replies.integer(count), window)
 
 
