@@ -24,7 +24,7 @@ from paxoskv.transactions.transaction import FoundKey, Transaction
 # Keys that are locked or read at once.
 _WINDOW_MAX: Final = 256
 _WINDOW_MIN: Final = 8
-_FIRST_READS: Final = 32
+_FIRST_READS: Final = 128
 # What one round of locks may return at worst. An engine's output backlog limits only gets.
 _ROUND_BYTES_MAX: Final = 256 * 1024 * 1024
 _ATTEMPT_MAX: Final = 255
@@ -206,7 +206,8 @@ class TransactionAttempt:
     def _await_turn(self, key: bytes) -> Routine[Result | None]:
         services = self._services
         services.probes.work[key, PLACE] = self._task
-        found = yield from services.blockers.await_turn(key, self._transaction.operation.deadline, False)
+        next_keys = self._transaction.keys[len(self.states) + 1 :]
+        found = yield from services.blockers.await_turn(key, self._transaction.operation.deadline, False, next_keys)
         del services.probes.work[key, PLACE]
         if isinstance(found, Result):
             services.blockers.monitor(key)  # The node may still have a place.
