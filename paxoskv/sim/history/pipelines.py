@@ -65,7 +65,7 @@ class PipelinedCall:
     end: int = 0
     """If it is "ok", the number of calls that had been sent when its reply was read."""
     last_received: int = -1
-    """The last call of its connection that the server had certainly read before it answered this one."""
+    """The last call of its connection that the server had certainly read before this one could fail."""
     keys: list[bytes] = field(init=False)
     is_write: bool = field(init=False)
 

@@ -12,7 +12,7 @@ import socket
 import struct
 from collections import Counter, deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxoskv.sim.system.loop import Host, ProcessLoop, Scheduler
 
@@ -68,13 +68,6 @@ class Lane:
         packets = -(-size // PACKET_BYTES)
         self.empty_at = max(self.empty_at, now) + (size + packets * _HEADER_BYTES) / self._bytes_per_s
         return self.empty_at
-
-
-class Read(NamedTuple):
-    """How much of a connection's two streams a process has handled, just after it has read from it."""
-
-    read_bytes: int
-    written_bytes: int
 
 
 class _Control(enum.Enum):
@@ -286,8 +279,7 @@ class Transport(asyncio.Transport):
         """Segments in transit, with their arrival times."""
         self._stalled_at: float | None = None
         self.received_bytes = 0
-        self._written_bytes = 0
-        self._reads: list[Read] | None = None
+        self._reads: list[int] | None = None
         self._received_at = self._heard_at = self._scheduler.now
         """When data last arrived, and when anything did, including an acknowledgement."""
         self._input = b""
@@ -306,8 +298,8 @@ class Transport(asyncio.Transport):
         protocol.connection_made(self)
         self._schedule_read()
 
-    def record_reads(self) -> list[Read]:
-        """Return a list that gets an entry for each further read by this end's process."""
+    def record_reads(self) -> list[int]:
+        """Return a list that gets the position in the input at which each further read by the process ends."""
         self._reads = []
         return self._reads
 
@@ -327,7 +319,6 @@ class Transport(asyncio.Transport):
         if self._network.damage and (damage := self._network.damage.get(self.port)):
             data = damage(self, bytes(data))
         self._buffer += data
-        self._written_bytes += len(data)
         self._flush()
         if len(self._buffer) > self._high_bytes and not self._is_writing_paused:
             self._is_writing_paused = True
@@ -533,7 +524,7 @@ class Transport(asyncio.Transport):
         size = len(self._input) if target is None else min(len(self._input), len(memoryview(target)))
         data, self._input = self._input[:size], self._input[size:]
         if self._reads is not None:
-            self._reads.append(Read(self.received_bytes - len(self._input), self._written_bytes))
+            self._reads.append(self.received_bytes - len(self._input))
         self._loop.charge_input(self.route[1], size)
         peer._window_bytes += size
         if peer._buffer:

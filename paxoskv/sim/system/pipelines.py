@@ -83,7 +83,7 @@ class _Slot(NamedTuple):
 
 
 class _Connection:
-    """The calls of one connection, and their positions in its two streams of bytes."""
+    """The calls of one connection, and where each ends in the bytes that it has sent."""
 
     def __init__(self, name: str, server: Transport, has_key_order: bool) -> None:
         self.name = name
@@ -92,19 +92,16 @@ class _Connection:
         self.calls: list[PipelinedCall] = []
         self.sent_bytes = 0
         self.call_ends: list[int] = []
-        self.reply_starts: list[int] = []
-        """For a MULTI, that of its EXEC. Only for the calls whose replies the client has begun to await."""
-        self._reads = server.record_reads()
+        self._read_ends = server.record_reads()
 
     def mark_received_calls(self) -> None:
-        """Tell each call which later ones the server had read before it could have written its reply."""
-        read_ends, written = [each.read_bytes for each in self._reads], [each.written_bytes for each in self._reads]
-        for index, call in enumerate(self.calls):
-            own_read = bisect_left(read_ends, self.call_ends[index])
-            if own_read < len(read_ends):
-                reply_start = self.reply_starts[min(index, len(self.reply_starts) - 1)] if self.reply_starts else 0
-                last_read = max(own_read, bisect_right(written, reply_start) - 1)
-                call.last_received = self.calls[bisect_right(self.call_ends, read_ends[last_read]) - 1].number
+        """Tell each call which later ones the server has read together with it, and so before it could fail.
+
+        Later reads prove nothing: a call may have failed long before its reply can be sent.
+        """
+        for call, end in zip(self.calls, self.call_ends, strict=True):
+            if (read := bisect_left(self._read_ends, end)) < len(self._read_ends):
+                call.last_received = self.calls[bisect_right(self.call_ends, self._read_ends[read]) - 1].number
 
 
 class Pipelines:
@@ -255,7 +252,6 @@ class PipeliningClient(RedisProcess):
         assert isinstance(transport, Transport)
         connection = _Connection(name, transport.peer, rng.random() < _KEY_ORDER_SHARE)
         self._shared.connections.append(connection)
-        self._replied_bytes = 0
         if connection.has_key_order:
             self._writer.write(data := encode([b"CLIENT", b"ORDER", b"KEY"]))
             connection.sent_bytes = len(data)
@@ -269,7 +265,7 @@ class PipeliningClient(RedisProcess):
                 in_flight += self._send_calls(connection, commands, count)
             if not in_flight:
                 return
-            await self._read_result(connection, in_flight.popleft())
+            await self._read_result(in_flight.popleft())
 
     def _send_calls(self, connection: _Connection, commands: _Commands, count: int) -> list[PipelinedCall]:
         calls, pieces = [], []
@@ -290,10 +286,9 @@ class PipeliningClient(RedisProcess):
             self._writer.write(piece)
         return calls
 
-    async def _read_result(self, connection: _Connection, call: PipelinedCall) -> None:
+    async def _read_result(self, call: PipelinedCall) -> None:
         for _ in range(len(call.commands) + 1 if call.form == "MULTI" else 0):
             await self._read_reply()
-        connection.reply_starts.append(self._replied_bytes)
         reply = await self._read_reply()
         if outcome := self._outcome_of_error(reply):
             call.outcome = outcome

@@ -46,7 +46,6 @@ class RedisProcess:
         self._history = cluster.world.history
         self._name = name
         self._rng = cluster.world.new_rng(f"{name} calls")
-        self._replied_bytes = 0
 
     def _send(self, commands: list[Command]) -> None:
         for command in commands:
@@ -54,7 +53,6 @@ class RedisProcess:
 
     async def _read_reply(self) -> Any:
         line = (await self._reader.readuntil(b"\r\n"))[:-2]
-        self._replied_bytes += len(line) + 2
         kind, rest = line[:1], line[1:]
         if kind in b"+-":
             return rest if kind == b"+" else _Error(rest)
@@ -62,7 +60,6 @@ class RedisProcess:
         if kind == b":" or number < 0:
             return number if kind == b":" else None
         if kind == b"$":
-            self._replied_bytes += number + 2
             return (await self._reader.readexactly(number + 2))[:-2]
         return [await self._read_reply() for _ in range(number)]
 
