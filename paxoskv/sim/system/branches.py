@@ -8,12 +8,12 @@ from typing import Final
 from paxoskv.sim.system.scenario import (
     COMMANDS,
     COORDINATOR_FAULTS,
+    DELAY_FAULTS,
     FAULTS,
     GATEWAY_FAULTS,
     ROUTING_COMMANDS,
     SUBTLE_FAULTS,
     TRIALS,
-    UNEVEN_LINKS,
 )
 
 EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
@@ -55,7 +55,7 @@ GATEWAY_BRANCHES: Final = (
     "gateway cluster not usable",
 )
 PIPELINE_BRANCHES: Final = (
-    f"fault {UNEVEN_LINKS}",
+    *[f"fault {kind}" for kind in DELAY_FAULTS],
     *[f"pipelined call {outcome}" for outcome in ("ok", "failed", "unknown")],
     *[f"pipelined watched EXEC {outcome}" for outcome in ("ok", "aborted")],
 )

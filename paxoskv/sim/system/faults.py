@@ -26,6 +26,8 @@ _CLOCK_ERRORS_S: Final = (5, 60, 8 * 3600)
 _CLOCK_RATES: Final = (0.5, 0.92, 1.08, 1.5)
 _THIN_BITS_PER_S: Final = (50e3, 200e3, 1e6)
 _UNEVEN_DELAYS_S: Final = (0.004, 0.02, 0.02)
+_SLOW_ROUND_S: Final = 0.04
+_POLLS_MAX: Final = 4000
 _UNEVEN_S: Final = 0.05
 _UNEVEN_CHANGES_MAX: Final = 200
 
@@ -182,6 +184,23 @@ class Nemesis:
         clients = [address for address in self._network.hosts if address not in servers]
         coordinator = await self._pick_coordinator(rng)
         await self._separate([coordinator.host.address], rng.choice((servers, clients)), seconds)
+
+    async def slow_coordinators(self, rng: random.Random, seconds: float) -> None:
+        """Again and again, delay all that a node sends from some point of a transaction on, while the others are fast."""
+        world, scenario = self._world, self._world.scenario
+        ends_at, round_s = world.scheduler.now + seconds, 2 * scenario.latency_s + scenario.disk_s
+
+        def busy() -> list[Server]:
+            return [each for each in self._cluster.servers if each.node and _is_coordinating(each.node)]
+
+        while await world.wait_until(busy, ends_at - world.scheduler.now, max(round_s / 2, seconds / _POLLS_MAX)):
+            source = rng.choice(busy()).host.address
+            await asyncio.sleep(2 * round_s * rng.random())
+            self._network.uneven = {(source, each.host.address): _SLOW_ROUND_S for each in self._cluster.servers}
+            try:
+                await asyncio.sleep(_SLOW_ROUND_S * rng.choice((0.2, 2)))
+            finally:
+                self._network.uneven = {}
 
     # Gateways.
 

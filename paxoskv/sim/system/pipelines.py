@@ -3,6 +3,9 @@
 The clients work in rounds that begin at the same moment, because calls that are spread over a run would rarely meet.
 All use the same few keys. After a few writes a client replaces a key with its next *generation*, which keeps the
 check cheap and supplies absent keys.
+
+Most rounds are a free mix. In those, a batch mostly finds that the keys it has read have changed, and locks them. So the
+other rounds have only two writers, each with a key of its own, and batches commit there on the strength of their checks.
 """
 
 import asyncio
@@ -10,6 +13,7 @@ import contextlib
 import random
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from paxoskv.client.client import Client
@@ -26,6 +30,7 @@ _BUDGET: Final = 1000
 _OPERATIONS_PER_ROUND: Final = 15
 _ROUND_S_MAX: Final = 10.0
 _KEY_ORDER_SHARE: Final = 0.2
+_TWO_WRITERS_SHARE: Final = 0.3
 _WRITES_PER_CLIENT: Final = {"register": 3, "log": 12, "counter": 12}
 _SHARES_PER_KEY: Final = 4
 """A key takes the writes of this many clients. That keeps a counter exact in Lua, whose numbers have 53 bits."""
@@ -82,6 +87,31 @@ class _Slot(NamedTuple):
     name: bytes
 
 
+class _Role(NamedTuple):
+    """What one client does in one round."""
+
+    mix: tuple[str, ...]
+    shape: _Shape
+    pause_s: float
+    """The mean time for which it waits before it sends a pipeline."""
+    writable: Sequence[_Slot]
+
+
+class _Round(NamedTuple):
+    start_s: float
+    roles: list[_Role]
+
+
+def _draw_roles(rng: random.Random, count: int, slots: Sequence[_Slot]) -> list[_Role]:
+    if rng.random() >= _TWO_WRITERS_SHARE:
+        shapes = rng.choices(list(_SHAPES), list(_SHAPES.values()), k=count)
+        return [_Role(rng.choice(_MIXES), shape, rng.choice((0, 0, 0.01)), slots) for shape in shapes]
+    mix, batches = ("GET", "GET", "SET"), _Shape(96, 24)
+    roles = [_Role(mix, batches, 0.01, slots[:1]), _Role(mix, rng.choice((batches, _Shape(24, 3))), 0.02, slots[1:2])]
+    roles += [_Role(_READS, _Shape(24, 2), 0.01, ())] * (count - 2)
+    return rng.sample(roles, count)
+
+
 class _Connection:
     """The calls of one connection, and where each ends in the bytes that it has sent."""
 
@@ -118,14 +148,12 @@ class Pipelines:
         """For each slot, the latest generation that any client uses."""
         # Rounds are short, so half of them begin just before a fault.
         aimed = [max(fault.start_s - 0.05 * rng.random(), 0) for fault in scenario.faults]
-        self.round_starts_s = sorted(
-            [
-                aimed.pop(rng.randrange(len(aimed)))
-                if aimed and rng.random() < 0.5
-                else scenario.duration_s * rng.random()
-                for _ in range(max(scenario.operations // _OPERATIONS_PER_ROUND, 1))
-            ]
-        )
+        self.rounds: list[_Round] = []
+        for _ in range(max(scenario.operations // _OPERATIONS_PER_ROUND, 1) if scenario.pipeliners else 0):
+            is_aimed = aimed and rng.random() < 0.5
+            start_s = aimed.pop(rng.randrange(len(aimed))) if is_aimed else scenario.duration_s * rng.random()
+            self.rounds.append(_Round(start_s, _draw_roles(rng, scenario.pipeliners, list(self.generations))))
+        self.rounds.sort(key=lambda each: each.start_s)
 
     async def read_all(self, kv: Client) -> None:
         """Read every key that may have been written. A scan is no snapshot, so each key has a call of its own."""
@@ -155,11 +183,11 @@ class Pipelines:
 class _Commands:
     """Draws the commands of one client for one round."""
 
-    def __init__(self, world: World, shared: Pipelines, rng: random.Random) -> None:
+    def __init__(self, world: World, shared: Pipelines, role: _Role, rng: random.Random) -> None:
         self._new_token = world.history.new_token
         self._shared = shared
+        self._role = role
         self._rng = rng
-        self._mix = rng.choice(_MIXES)
         self._generations = dict(shared.generations)
         self._writes: Counter[bytes] = Counter()
         self._free: list[_Slot] = []
@@ -169,26 +197,28 @@ class _Commands:
         """Return the form and the commands of a call."""
         rng = self._rng
         self._free = rng.sample(list(self._generations), len(self._generations))
-        name = "MULTI" if is_watching and rng.random() < 0.3 else rng.choice(self._mix)
+        name = "MULTI" if is_watching and rng.random() < 0.3 else rng.choice(self._role.mix)
         if name not in ("MULTI", "EVAL"):
             return "", self._draw_command("GET" if is_watching and name == "WATCH" else name)
         names = rng.choices((*_READS, *_WRITES), k=rng.choice((1, 2, 2, 3)))
         return name, [command for each in names for command in self._draw_command(each)]
 
     def _draw_command(self, name: str) -> list[Command]:
-        """Return one command, or none if the call has no key left for it."""
+        """Return one command. It is a GET if the call has no key left to write, and none if it has none to read."""
         rng, word = self._rng, name.encode()
         count = rng.choice({"MGET": (2, 3), "MSET": (2, 3), "EXISTS": (1, 2, 3)}.get(name, (1,)))
         count += name in ("DEL", "WATCH") and rng.random() < 0.3
         if name in (*_READS, "WATCH"):
-            slots = self._take(count, "register" if rng.random() < 0.6 else "")
+            kinds = ("register",) if rng.random() < 0.6 else tuple(_WRITES_PER_CLIENT)
+            slots = self._take(count, [slot for slot in self._free if slot.kind in kinds])
             keys = [self._key_to_read(slot) for slot in slots]
             if name == "EXISTS":  # With these repetitions, the count tells which keys exist.
                 keys = [key for index, key in enumerate(keys) for _ in range(1 << index)]
             return [[word, *keys]] if keys else []
         kind = {"APPEND": "log", "INCRBY": "counter"}.get(name, "register")
-        if not (keys := [self._key_to_write(slot) for slot in self._take(count, kind)]):
-            return []
+        slots = self._take(count, [slot for slot in self._free if slot.kind == kind and slot in self._role.writable])
+        if not (keys := [self._key_to_write(slot) for slot in slots]):
+            return self._draw_command("GET")
         if name == "DEL":
             return [[word, *keys]]
         if name == "INCRBY":
@@ -196,15 +226,16 @@ class _Commands:
         pairs = [each for key in keys for each in (key, self._new_token())]
         return [[b"SET", *pairs, b"NX"] if name == "SETNX" else [word, *pairs]]
 
-    def _take(self, count: int, kind: str) -> list[_Slot]:
-        slots = [slot for slot in self._free if kind in ("", slot.kind)][:count]
-        self._free = [slot for slot in self._free if slot not in slots]
-        return slots
+    def _take(self, count: int, slots: list[_Slot]) -> list[_Slot]:
+        self._free = [slot for slot in self._free if slot not in slots[:count]]
+        return slots[:count]
 
     def _key_to_read(self, slot: _Slot) -> bytes:
-        """Usually the key that this client writes, and else one that a faster client has gone on to."""
-        own = self._generations[slot]
-        return _key(slot, own if self._rng.random() < 0.7 else self._rng.randint(own, self._shared.generations[slot]))
+        """Return a key that is being written: usually by this client, if it may, and else by a faster one."""
+        own, latest = self._generations[slot], self._shared.generations[slot]
+        if slot not in self._role.writable:
+            return _key(slot, latest)
+        return _key(slot, own if self._rng.random() < 0.7 else self._rng.randint(own, latest))
 
     def _key_to_write(self, slot: _Slot) -> bytes:
         shared, limit = self._shared, _WRITES_PER_CLIENT[slot.kind]
@@ -225,19 +256,21 @@ def _key(slot: _Slot, generation: int) -> bytes:
 class PipeliningClient(RedisProcess):
     """One client process. It opens a connection for each round, to a gateway or a node."""
 
-    def __init__(self, cluster: Cluster, name: str, shared: Pipelines) -> None:
-        super().__init__(cluster, name)
+    def __init__(self, cluster: Cluster, number: int, shared: Pipelines) -> None:
+        super().__init__(cluster, f"pipeliner-{number}")
+        self._number = number
         self._shared = shared
 
     async def run(self) -> None:
         """Take part in each round that begins during the fault phase."""
         world, rng = self._world, self._rng
         began = world.scheduler.now
-        for number, start_s in enumerate(self._shared.round_starts_s, 1):
+        for number, (start_s, roles) in enumerate(self._shared.rounds, 1):
             await world.idle(began + start_s - world.scheduler.now)
             if world.is_calm:
                 return
-            commands = _Commands(world, self._shared, rng)
+            role = roles[self._number - 1]
+            commands = _Commands(world, self._shared, role, rng)
             with contextlib.suppress(OSError, EOFError):
                 async with asyncio.timeout(CONNECT_S):
                     address = rng.choice([*self._cluster.gateway_addresses * 3, *self._cluster.endpoints()])
@@ -245,9 +278,9 @@ class PipeliningClient(RedisProcess):
                 with contextlib.closing(self._writer):
                     is_cut_short = rng.random() < world.scenario.cancel
                     async with asyncio.timeout(0.1 * rng.random() if is_cut_short else _ROUND_S_MAX):
-                        await self._run_round(f"{self._name}.{number}", commands)
+                        await self._run_round(f"{self._name}.{number}", role, commands)
 
-    async def _run_round(self, name: str, commands: _Commands) -> None:
+    async def _run_round(self, name: str, role: _Role, commands: _Commands) -> None:
         rng, transport = self._rng, self._writer.transport
         assert isinstance(transport, Transport)
         connection = _Connection(name, transport.peer, rng.random() < _KEY_ORDER_SHARE)
@@ -257,9 +290,11 @@ class PipeliningClient(RedisProcess):
             connection.sent_bytes = len(data)
             if await self._read_reply() != b"OK":
                 return
-        (shape,) = rng.choices(list(_SHAPES), list(_SHAPES.values()))
+        shape = role.shape
         in_flight: deque[PipelinedCall] = deque()
         while True:
+            if role.pause_s and not in_flight:
+                await asyncio.sleep(rng.expovariate(1 / role.pause_s))
             if (shape.refills or not in_flight) and not self._world.is_calm:
                 count = min(shape.depth - len(in_flight), shape.calls - len(connection.calls))
                 in_flight += self._send_calls(connection, commands, count)

@@ -58,8 +58,8 @@ TRIAL_NODES_MIN: Final = 3
 COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-coordinator")
 # Faults of a gateway's process, network and clock.
 GATEWAY_FAULTS: Final = ("kill-gateway", "restart-gateway", "pause-gateway", "isolate-gateway", "wrong-gateway-clock")
-# It lasts for a whole run with pipelines, so that one command's round trips can outlast several of another's.
-UNEVEN_LINKS: Final = "uneven-links"
+# One of these lasts for a whole run with pipeliners, so that one command's round trip can outlast several of another's.
+DELAY_FAULTS: Final = ("uneven-links", "slow-coordinators")
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
@@ -295,7 +295,7 @@ def add_pipeliners(scenario: Scenario) -> Scenario:
         for kind in rng.choices(COORDINATOR_FAULTS, k=rng.choice((0, 0, 1, 2)))
     ]
     if rng.random() < 0.8:
-        added.append(Fault(UNEVEN_LINKS, 0.0, duration_s, rng.getrandbits(32)))
+        added.append(Fault(rng.choice(DELAY_FAULTS), 0.0, duration_s, rng.getrandbits(32)))
     faults = tuple(sorted([*scenario.faults, *added], key=lambda fault: fault.start_s))
     return replace(scenario, faults=faults, pipeliners=rng.choice((2, 3, 3, 4)))
 

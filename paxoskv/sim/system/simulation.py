@@ -172,8 +172,7 @@ class _Simulation:
                 self._expirers.append(redis.expirer)
             self._start_client(f"redis-{number}", partial(redis.run, share))
         for number in range(1, scenario.pipeliners + 1):
-            name = f"pipeliner-{number}"
-            self._start_client(name, PipeliningClient(self._cluster, name, self._pipelines).run)
+            self._start_client(f"pipeliner-{number}", PipeliningClient(self._cluster, number, self._pipelines).run)
         for number in range(1, scenario.lockers + 1):
             self._start_native(f"locker-{number}", partial(self._lockers.run, f"locker-{number}"))
         for number in range(1, scenario.expirers + 1):

@@ -127,17 +127,19 @@ def test_random_seeds_pass_with_http_beside_scripts_on_several_keys(mode, count,
 MUTANTS = [
     (
         Mutant(
-            "a follower runs again",
-            "order",
-            "paxoskv.frontends.redis.atomic.executor:Executor._commit_with_followers",
-            "result is None or",
-            "True or",
+            "calls return to their line in reverse",
+            "G1",
+            "paxoskv.frontends.redis.order:Order.finish",
+            "reversed(left)",
+            "left",
         ),
         "order",
         0,
     ),
     (
-        Mutant("a line is a stack", "G1", "paxoskv.frontends.redis.order:Order._block", ".append(", ".appendleft("),
+        Mutant(
+            "a line is a stack", "G1", "paxoskv.frontends.redis.order:Order.add", "waiting.append(", "waiting.appendleft("
+        ),
         "order",
         0,
     ),
@@ -145,9 +147,9 @@ MUTANTS = [
         Mutant(
             "a run is sent again",
             "G1",
-            "paxoskv.gateway.runs:Run._send_transaction",
-            "= answer.results\n",
-            "= answer.results[:1]\n",
+            "paxoskv.frontends.redis.atomic.batch:Batch._commit_plain",
+            "    return results",
+            "    return {each: results[each] for each in commands[0]}",
         ),
         "duplicate",
         5,
@@ -163,9 +165,10 @@ MUTANTS = [
         Mutant(
             "a TTL is in seconds",
             "G3",
-            "paxoskv.gateway.relay:expiry_fields",
+            "paxoskv.wire.client:expiry_fields",
             "None, lifetime_ms",
             "None, 1 + lifetime_ms // 1000",
+            also=("paxoskv.frontends.redis.atomic.runs",),
         ),
         "expiry",
         0,

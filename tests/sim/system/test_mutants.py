@@ -18,9 +18,8 @@ from harness.mutants import MethodMutant, Mutant, planted
 from paxoskv.client.locks.acquisition import Acquisition
 from paxoskv.client.nodes.connection import UNSENT
 from paxoskv.client.nodes.routing import Router
-from paxoskv.core import errors, operations
+from paxoskv.core import errors
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.core.operations import Operation
 from paxoskv.core.retry import WriteIds
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.view import View
@@ -148,12 +147,6 @@ async def trim_first(self):
 
 async def trim_only(self):
     await self._storage.trim(self._storage.boundary())
-
-
-def write_unconditionally(self, response, read):
-    state = response.writes[self._key]
-    kind = operations.DELETE if state.value is None else operations.PUT
-    return Operation(kind, self._key, state.value)
 
 
 async def remove_if_written(self):
@@ -484,7 +477,7 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"frontends.redis.atomic.batch:JobBatch._write": write_unconditionally},
+        {"frontends.redis.atomic.batch:_conditional_write": ("write = response", "version = None\n    write = response")},
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),
