@@ -6,6 +6,9 @@ import json
 import shlex
 from unittest import mock
 
+from paxoskv.core import features
+from paxoskv.core.address import Address
+from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.sim.system.gateways import GatewayServer
 from paxoskv.sim.system.nodes import InlineWorker
 
@@ -19,6 +22,35 @@ async def start_gateway(stage):
     await stage.until(lambda: gateway.gateway)
     await asyncio.sleep(0.05)
     return gateway
+
+
+async def start_front_end(stage, kind):
+    """Return the host of a new "gateway" or of the first "node", and its Redis address."""
+    if kind == "node":
+        return stage.server(1).node.dispatcher, Address.parse(stage.server(1).client_address)
+    gateway = await start_gateway(stage)
+    return gateway.gateway.host, gateway.redis_address
+
+
+async def connect(stage, kind="gateway", order="FULL"):
+    """Return a Redis connection to a new "gateway" or to the first "node"."""
+    return await Redis.open((await start_front_end(stage, kind))[1], order)
+
+
+def without_checked_reads():
+    """Let the nodes that start in this context lack the feature, as during an upgrade from release 0.6.0."""
+    initialize = ClusterState.__init__
+
+    def start(state, *arguments):
+        initialize(state, *arguments)
+        state.capabilities = tuple([each for each in state.capabilities if each != features.CHECKED_READS])
+
+    return mock.patch.object(ClusterState, "__init__", start)
+
+
+def codes(replies):
+    """Shorten each error to its prefix."""
+    return [each.split()[0] if isinstance(each, str) and each.startswith("-") else each for each in replies]
 
 
 def client_of(gateway):
@@ -71,10 +103,12 @@ class Redis:
     """
 
     @classmethod
-    async def open(cls, address):
+    async def open(cls, address, order="FULL"):
         redis = cls()
         redis.reader, redis.writer = await asyncio.open_connection(*address)
         asyncio.get_running_loop().on_exit.append(redis.writer.close)
+        if order != "FULL":
+            assert await redis.call(f"CLIENT ORDER {order}") == "OK"
         return redis
 
     def send(self, *commands):
