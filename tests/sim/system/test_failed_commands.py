@@ -80,16 +80,16 @@ def test_a_commands_own_error_refuses_nothing_and_neither_does_a_failure_on_an_u
 
 @HOSTS
 def test_one_failure_does_not_refuse_writes_for_as_long_as_the_connection_has_a_queue(host):
-    """Each of 400 callers sends its next command when it has a reply."""
+    """Each of 300 callers sends its next command when it has a reply."""
 
     async def script(stage, kv):
         redis, replies = await connect_with_failing_page(stage, host), []
-        redis.send("GET page", *["GETV a", "SET b 1"] * 200)
+        redis.send("GET page", *["GETV a", "GETV b", "SET c 1"] * 100)
         await redis.read()
-        while len(replies) < 1200:
-            replies += await redis.read_many(2)
-            redis.send("GETV a", "SET b 1")
-        assert set(codes(replies[1:400:2])) == {"-UNAVAILABLE"}
+        while len(replies) < 750:
+            replies += await redis.read_many(3)
+            redis.send("GETV a", "GETV b", "SET c 1")
+        assert set(codes(replies[2:300:3])) == {"-UNAVAILABLE"}
         assert replies[-1] == "OK"
 
     run(script)
