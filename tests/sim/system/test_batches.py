@@ -220,7 +220,13 @@ def test_a_batch_checks_the_keys_that_it_reads_and_locks_only_those_that_have_ch
 
 
 @rules.catches(
-    "G5", "a written key is unchecked", BATCH + "_commit_plain", "checks=known", "checks={}", *NODE, ["GET a", "SET a 2"]
+    "G5",
+    "a written key is unchecked",
+    BATCH + "_commit_plain",
+    "checks=known",
+    "checks={}",
+    *NODE,
+    ["GET a", "SET a 2"],
 )
 @MODES
 @HOSTS
@@ -253,7 +259,13 @@ def test_a_write_that_fails_in_a_run_fails_alone(mode, host):
 
 @rules.catches("G5", "a run is too long", BATCH + "_fit_answer", "room < 0", "False", "paxos", True)
 @rules.catches(
-    "G5", "a run is too long for old nodes", "frontends.redis.atomic.runs:answer_bytes", "not is_brief", "0", "raft", False
+    "G5",
+    "a run is too long for old nodes",
+    "frontends.redis.atomic.runs:answer_bytes",
+    "not is_brief",
+    "0",
+    "raft",
+    False,
 )
 @MODES
 @pytest.mark.parametrize("is_upgraded", [True, False])
@@ -293,7 +305,9 @@ INCREMENT = ["MULTI", "INCR n", "EXEC"]
 
 
 @rules.catches("WATCH", "no trace", "frontends.redis.atomic.runs:actions_of", "key in absent", "False", *NODE)
-@rules.catches("WATCH", "no trace on one key", BATCH + "_commit_one_key", "if write.value is None and", "if 0 and", *NODE)
+@rules.catches(
+    "WATCH", "no trace on one key", BATCH + "_commit_one_key", "if write.value is None and", "if 0 and", *NODE
+)
 @rules.catches("WATCH", "no stamp", BATCH + "_read", "not is_unchanged(stamp, found[key].seen)", "False", *GATEWAY)
 @MODES
 @HOSTS
