@@ -349,7 +349,6 @@ def test_watch_notices_a_key_that_was_set_and_deleted_just_before_exec_has_locke
 
 
 @rules.catches("G5", "checks too early", BATCH + "_commit_plain", "needed and not has_checks", "False", *NODE)
-@pytest.mark.interpreted
 @MODES
 @HOSTS
 def test_without_checked_reads_a_batch_locks_all_keys_and_is_still_atomic(mode, host):
@@ -370,7 +369,6 @@ def test_without_checked_reads_a_batch_locks_all_keys_and_is_still_atomic(mode, 
 @rules.catches(
     "WATCH", "a value is not observed", "frontends.redis.watched:_Observer.observe", "== 0:", "== -5:", *GATEWAY
 )
-@pytest.mark.interpreted
 @MODES
 @HOSTS
 def test_without_checked_reads_exec_fails_once_its_connection_has_seen_a_value_in_an_absent_key(mode, host):

@@ -28,22 +28,31 @@ from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 NODES = (1, 2, 3)
-RUNS = "gateway.runs:"
+ORDERS = pytest.mark.parametrize("order", ["FULL", "KEY"])
+RUNS = "frontends.redis.atomic.runs:"
+BATCH = "frontends.redis.atomic.batch:Batch."
 ORDER = "frontends.redis.order:Order."
 PIPELINE = "frontends.redis.pipeline:Pipeline."
 STALLS = "frontends.stalls:Stalls."
 rules = Rules()
 
 
-async def connect(stage):
+async def connect(stage, order="FULL"):
     gateway = await start_gateway(stage)
-    return gateway, await Redis.open(gateway.redis_address)
+    return gateway, await Redis.open(gateway.redis_address, order)
 
 
-# Order.
+async def send_behind(redis, first, *others):
+    """Send the others once the first command is in flight, so that they do not join its step."""
+    redis.send(first)
+    await asyncio.sleep(0.0015)
+    redis.send(*others)
 
 
-@rules.catches("G1", "no line", ORDER + "_try_acquire", " and not self._is_remote", "", "paxos")
+# Order. With the order FULL, G6 also refuses the writes behind an unknown outcome.
+
+
+@rules.catches("G1", "no line", ORDER + "_take_step", "= self._is_remote and", "= False and", "paxos")
 @MODES
 def test_a_small_write_does_not_overtake_a_large_one_that_waits_at_a_frozen_node(mode):
     """The client hedges a small write sooner than a large one."""
@@ -60,9 +69,10 @@ def test_a_small_write_does_not_overtake_a_large_one_that_waits_at_a_frozen_node
 
 
 @MODES
-def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode):
+@ORDERS
+def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode, order):
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, order)
         with blocked(stage, [gateway.host], NODES):
             redis.send("APPEND k a")
             await asyncio.sleep(2)
@@ -75,11 +85,12 @@ def test_writes_behind_an_unknown_outcome_fail_without_being_sent(mode):
     run(script, mode)
 
 
-def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
+@ORDERS
+def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too(order):
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, order)
         with blocked(stage, [gateway.host], NODES):
-            redis.send("SET k 1", "SET k 2 NX", f"EVAL {INCR} 1 k", "DEL k", "SET k 3")
+            await send_behind(redis, "SET k 1", "SET k 2 NX", f"EVAL {INCR} 1 k", "DEL k", "SET k 3")
             await asyncio.sleep(3.1)
         first, *others = await redis.read_many(5)
         assert first.startswith("-UNKNOWN")
@@ -89,9 +100,10 @@ def test_scripts_and_conditional_writes_behind_an_unknown_outcome_fail_too():
     run(script)
 
 
-def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
+@ORDERS
+def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too(order):
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, order)
         for command in ("MSET k old j old", "DEL k j"):
             with blocked(stage, [gateway.host], NODES):
                 redis.send(command, "SET k new")
@@ -102,17 +114,19 @@ def test_commands_behind_an_unknown_outcome_on_several_keys_fail_too():
     run(script)
 
 
-@rules.catches("G1", "only calls in a line", PIPELINE + "_start_single", "self.stalls.has_records and", "False and")
+@rules.catches("G1", "only calls in a line", STALLS + "forget", "oldest_epoch < self.epoch", "False", "KEY")
 @rules.catches(
     "G1",
     "only parsed commands",
     "frontends.redis.connection:RedisConnection._resume",
     "= arrival",
     "= Arrival(0, 0, self._pipeline.stalls.epoch)",
+    "KEY",
 )
-def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run():
+@ORDERS
+def test_commands_far_behind_an_unknown_outcome_fail_too_and_later_ones_run(order):
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, order)
         fillers = [f"SET filler{number} {'x' * 200_000}" for number in range(8)]
         with blocked(stage, [gateway.host], NODES):
             redis.send("SET k old", *fillers)
@@ -134,7 +148,7 @@ def test_a_write_to_all_or_very_many_keys_counts_as_one_to_each_key(case):
     pipelines = [(f"DEL k{many}", "SET k new"), ("SET k old", "FLUSHALL"), ("SET k old", f"DEL{many} k")]
 
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, "KEY")
         with blocked(stage, [gateway.host], NODES):
             redis.send(*pipelines[case])
             assert (await redis.read()).startswith("-UNKNOWN")
@@ -143,9 +157,10 @@ def test_a_write_to_all_or_very_many_keys_counts_as_one_to_each_key(case):
     run(script)
 
 
-def test_a_write_that_starts_just_before_an_unknown_outcome_is_delivered_fails_too():
+@ORDERS
+def test_a_write_that_starts_just_before_an_unknown_outcome_is_delivered_fails_too(order):
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, order)
         await redis.call("PING")
         host, [connection] = gateway.gateway.host, gateway.gateway.connections.redis.connections
         answer = host._answer
@@ -163,17 +178,18 @@ def test_a_write_that_starts_just_before_an_unknown_outcome_is_delivered_fails_t
     run(script)
 
 
-@rules.catches("G1", "no doubt", STALLS + "record", "host.remote is not None", "False", 0)
-@rules.catches("G1", "a line goes on", ORDER + "_refuse_stalled", "self._stalls.has_records", "False", 0)
-@rules.catches("G1", "one key", PIPELINE + "_finish_single", "call.keys or (call.key,)", "(call.key,)", 1)
-@rules.catches("G1", "not of a plan", PIPELINE + "_finish_step", "self._record_failures(call)", "pass", 2)
+@rules.catches("G1", "no doubt", STALLS + "record", "and host.is_remote", "and False", "KEY", 0)
+@rules.catches("G1", "a line goes on", PIPELINE + "submit", "self.stalls.has_records", "False", "KEY", 0)
+@rules.catches("G1", "one key", PIPELINE + "_finish_batch", "extend(call.keys)", "extend(call.keys[:1])", "KEY", 1)
+@rules.catches("G1", "not of a plan", PIPELINE + "_finish_round", "result.status >= ERROR_STATUS_MIN", "0", "KEY", 4)
+@rules.catches("G1", "all keys", STALLS + "record", "is_in_doubt and keys is None", "False", "KEY", 4)
 @rules.catches(
-    "G1", "a plan runs", PIPELINE + "_try_plan", "self._order.try_refuse(", "0 and self._order.try_refuse(", 3
+    "G1", "a flush runs", STALLS + "check", "if keys is None:", "if keys is None and (keys := ()):", "KEY", 5
 )
-@rules.catches("G1", "all keys", STALLS + "record", "is_in_doubt and keys is None", "False", 4)
-@rules.catches("G1", "a flush runs", STALLS + "check", "if keys is None:", "if keys is None and (keys := ()):", 5)
-@pytest.mark.parametrize("case", range(7))
-def test_an_unknown_outcome_that_is_no_timeout_also_stops_the_commands_behind_it(case):
+@rules.catches("G1", "a read runs", STALLS + "record", "and host.is_remote", "and False", "FULL", 7)
+@ORDERS
+@pytest.mark.parametrize("case", range(8))
+def test_an_unknown_outcome_that_is_no_timeout_also_stops_the_commands_behind_it(order, case):
     """The other tests would pass on the rule for timeouts alone. Here, a node sends an unknown outcome at once."""
     first, behind = [
         ("SET k old", "SET k new"),
@@ -183,14 +199,15 @@ def test_an_unknown_outcome_that_is_no_timeout_also_stops_the_commands_behind_it
         ("DEL k" + " z" * 9000, "SET k new"),
         ("SET k old", "FLUSHALL"),
         ("MSET j old k old", "MULTI;SET j new;SET k new;EXEC"),
+        ("SET k old", "GET k"),
     ][case]
 
     async def script(stage, kv):
-        gateway, redis = await connect(stage)
+        gateway, redis = await connect(stage, order)
         host, answer = gateway.gateway.host, gateway.gateway.host._answer
         doubt = Result(OutcomeUnknown.status, b"in doubt", 0)
         host._answer = lambda operation, result: answer(operation, doubt)
-        redis.send(first, *behind.split(";"))
+        await send_behind(redis, first, *behind.split(";"))
         assert (await redis.read()).startswith("-UNKNOWN")
         assert "not sent" in (await redis.read_many(behind.count(";") + 1))[-1]
         host._answer = answer
@@ -208,14 +225,16 @@ def test_a_scripts_own_error_is_not_taken_for_an_unknown_outcome():
     run(script)
 
 
-@rules.catches("G1", "a run is reversed", RUNS + "Run._send_transaction", "in run]", "in run[::-1]]", "paxos", "APPEND")
+@rules.catches(
+    "G1", "a run is reversed", BATCH + "_commit_plain", "action_of, run)", "action_of, run[::-1])", "paxos", "APPEND"
+)
 @MODES
 @pytest.mark.parametrize("command", ["APPEND", "INCRBY"])
 def test_a_run_or_sum_whose_reply_is_lost_takes_effect_once_and_in_order(mode, command):
     async def script(stage, kv):
         gateway, redis = await connect(stage)
         numbers, node = range(1, 66), first_node(gateway, "k")
-        redis.send(*[f"{command} k {number}" for number in numbers])
+        await send_behind(redis, *[f"{command} k {number}" for number in numbers])
         replies = [await redis.read()]  # The first write has gone alone, and the others are now in flight.
         with blocked(stage, [node], [gateway.host]):
             replies += await redis.read_many(64)
@@ -256,24 +275,19 @@ FAILING_PIPELINES = [
 ]
 
 
-@rules.catches("G1", "signs are mixed", RUNS + "_summable_amounts", "amount * total < 0", "False", "paxos")
-@rules.catches("G1", "a sum overflows", RUNS + "Run._send_sum", "result.status != INTEGER_OVERFLOW", "True", "paxos")
-@rules.catches("G1", "the first is blamed", RUNS + "Run._send_transaction", "if answer.failed:", "if False:", "paxos")
-@rules.catches(
-    "G1", "a run fails as a whole", RUNS + "Run._send_transaction", "results * count", "results * len(run)", "paxos"
-)
+@rules.catches("G1", "signs are mixed", RUNS + "summable_amounts", "amount * total < 0", "False", "paxos")
+@rules.catches("G1", "a sum overflows", BATCH + "_commit_sum", "result.status == INTEGER_OVERFLOW", "False", "paxos")
+@rules.catches("G1", "a run fails as a whole", BATCH + "commit", "error.status in _CALLERS_FAULT", "False", "paxos")
 @MODES
-def test_runs_and_sums_with_failing_members_get_the_replies_of_a_node(mode):
+def test_runs_and_sums_with_failing_members_get_the_replies_of_single_commands(mode):
     async def script(stage, kv):
         gateway, redis = await connect(stage)
-        node, last = (
-            await Redis.open(Address.parse(stage.server(1).client_address)),
-            gateway.gateway.host.value_bytes_max - 1,
-        )
+        last = gateway.gateway.host.value_bytes_max - 1
         for number, pipeline in enumerate(FAILING_PIPELINES):
             commands = [command.format(last=last) for command in (*pipeline, "GET $")]
-            expected = await node.pipeline(*[each.replace("$", f"node/{number}") for each in commands])
-            assert await redis.pipeline(*[each.replace("$", f"gateway/{number}") for each in commands]) == expected
+            expected = [await redis.call(each.replace("$", f"alone/{number}")) for each in commands]
+            first, *together, read = [each.replace("$", f"together/{number}") for each in commands]
+            assert [await redis.call(first), *await redis.pipeline(*together), await redis.call(read)] == expected
 
     run(script, mode)
 
@@ -282,7 +296,10 @@ def test_runs_and_sums_with_failing_members_get_the_replies_of_a_node(mode):
 
 
 @rules.catches("G3", "as a time", "gateway.relay:operands_of", "type(each) is TimedOperation", "False", "paxos")
-@rules.catches("G3", "as a time in MULTI", "gateway.programs:_actions_of", "lifetimes_ms.get(key)", "None", "paxos")
+@rules.catches(
+    "G3", "as a time in MULTI", RUNS + "actions_of", "lifetimes_ms.get(key)", "None", "paxos", also=["gateway.programs"]
+)
+@rules.catches("G3", "as a time in a run", RUNS + "action_of", "isinstance(operation, TimedOperation)", "0", "paxos")
 @MODES
 def test_a_gateway_whose_clock_is_behind_shortens_no_ttl(mode):
     async def script(stage, kv):
@@ -292,12 +309,13 @@ def test_a_gateway_whose_clock_is_behind_shortens_no_ttl(mode):
         await asyncio.sleep(5)
         assert cluster_ms(stage) - gateway.gateway.host.clock.time_ms() > 4000
         await redis.call("SET plain v EX 60", "SET expire v", "EXPIRE expire 60", *["SET run v EX 60"] * 5)
+        await redis.call(*["SET batch v EX 60 GET", "GET plain"] * 8)
         await redis.call("EVAL \"return redis.call('set', KEYS[1], 'v', 'EX', 60)\" 1 script")
         await redis.call("MULTI", "SET multi v EX 60", "SET moved v EX 60", "RENAME moved renamed", "EXEC")
         await http(gateway.api_address, "PUT kv/http?ttl=60", "v")
         await http(gateway.api_address, "POST txn", json.dumps([{"op": "put", "key": "txn", "value": "v", "ttl": 60}]))
         await acquire(gateway, "?ttl=60")
-        for key in ("plain", "expire", "run", "script", "multi", "renamed", "http", "txn", "lock"):
+        for key in ("plain", "expire", "run", "batch", "script", "multi", "renamed", "http", "txn", "lock"):
             assert await kv.ttl(key) == pytest.approx(60, abs=0.5), key
 
     run(script, mode)
@@ -307,14 +325,7 @@ def cluster_ms(stage):
     return stage.host(1).wall_ms()
 
 
-@rules.catches(
-    "G3",
-    "the gateway expires keys",
-    "frontends.redis.atomic.batch:JobBatch._evaluate_locked",
-    "self._host.remote is None",
-    "True",
-    "paxos",
-)
+@rules.catches("G3", "the gateway expires keys", BATCH + "_transact", "self._host.is_remote", "False", "paxos")
 @rules.catches("G3", "a TTL is dropped", "gateway.programs:_Steps.entry_of", "= result.expires_at", "= 0", "paxos")
 @MODES
 def test_a_gateway_whose_clock_is_ahead_neither_expires_a_key_nor_changes_its_ttl(mode):
@@ -390,13 +401,7 @@ EACH_PROGRAM = pytest.mark.parametrize(
     "G5", "unchecked", "gateway.programs:commit_program", "workspace.record_read(key, entry)", "pass", "paxos", "multi"
 )
 @rules.catches(
-    "G5",
-    "unchecked on one key",
-    "frontends.redis.atomic.batch:JobBatch._write",
-    "state.value, read.version",
-    "state.value, None",
-    "paxos",
-    "script",
+    "G5", "unchecked on one key", BATCH + "_commit_one_key", "states[key].version", "None", "paxos", "script"
 )
 @EACH_PROGRAM
 def test_a_program_whose_key_changes_before_its_commit_is_evaluated_again(mode, program):

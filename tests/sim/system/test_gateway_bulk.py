@@ -2,13 +2,16 @@
 
 import asyncio
 
+import pytest
 from harness.rules import Rules
 
-from sim.system.gateways import Redis, start_gateway
+from sim.system.gateways import Redis, codes, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
-ORDER = "frontends.redis.order:Order."
+PIPELINE = "frontends.redis.pipeline:Pipeline."
+STEPS = ["INCR n", "GETV n"]
+"""Each of these takes a step of its own, because GETV joins no batch."""
 rules = Rules()
 
 
@@ -22,12 +25,16 @@ async def connect_from_afar(stage, one_way_s):
 
 
 @rules.catches(
-    "bulk", "timeout from arrival", ORDER + "set_deadline", "= now + OPERATION_S_MAX", "= call.arrival.time + 3"
+    "bulk",
+    "timeout from arrival",
+    PIPELINE + "_deadline_of",
+    "return now + OPERATION_S_MAX",
+    "return call.arrival.time + 3",
 )
 def test_a_line_that_moves_does_not_time_out():
     async def script(stage, kv):
         _, redis = await connect_from_afar(stage, 0.05)
-        assert await redis.pipeline(*["INCRBYFLOAT n 1"] * 50) == [str(count) for count in range(1, 51)]
+        assert (await redis.pipeline(*STEPS * 25))[::2] == list(range(1, 26))
 
     run(script)
 
@@ -35,12 +42,12 @@ def test_a_line_that_moves_does_not_time_out():
 def test_the_line_of_a_connection_that_was_closed_is_dropped():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.05)
-        redis.send(*["INCRBYFLOAT n 1"] * 100)
+        redis.send(*STEPS * 50)
         await redis.read_many(35)
         redis.writer.close()
         await asyncio.sleep(1)
         assert gateway.in_flight == 0
-        assert int((await kv.get("n")).value) < 40
+        assert int((await kv.get("n")).value) < 20
 
     run(script)
 
@@ -48,36 +55,42 @@ def test_the_line_of_a_connection_that_was_closed_is_dropped():
 def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.05)
-        redis.send(*["INCRBYFLOAT n 1"] * 200)
+        redis.send(*STEPS * 100)
         await asyncio.sleep(0.1)
         gateway.request_stop()
-        done = [reply for reply in await redis.read_many(200) if not reply.startswith("-OVERLOADED")]
-        assert done[-1] == str(len(done)) == (await kv.get("n")).value.decode()
+        replies, done = codes(await redis.read_many(200)), int((await kv.get("n")).value)
+        assert replies[: 2 * done : 2] == list(range(1, done + 1))
+        assert set(replies[2 * done :]) <= {"-OVERLOADED", "-UNAVAILABLE"}
+        assert done < 100
 
     run(script)
 
 
 @rules.catches(
     "bulk",
-    "a run after a pause",
-    "frontends.redis.pipeline:Pipeline._submit_run",
-    "self._try_refuse_abandoned(writes[0])",
-    "False",
+    "a batch after a pause",
+    PIPELINE + "_start_batch",
+    "bool if stamp is None else",
+    "bool if True else",
+    "KEY",
+    "-OVERLOADED",
 )
-def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout():
+@pytest.mark.parametrize(("order", "later"), [("FULL", "-UNAVAILABLE"), ("KEY", "-OVERLOADED")])
+def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout(order, later):
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.01)
-        redis.send(*["INCRBYFLOAT n 1"] * 5)
-        await asyncio.sleep(0.005)
+        await redis.call(f"CLIENT ORDER {order}")
+        for commands in (["INCR n"], ["INCR n"] * 4):
+            redis.send(*commands)
+            await asyncio.sleep(0.003)
         gateway.loop.pause(10)
-        first, *others = await redis.read_many(5)
-        assert (first, {reply.split()[0] for reply in others}) == ("1", {"-OVERLOADED"})
+        assert codes(await redis.read_many(5)) == [1, "-OVERLOADED", *[later] * 3]
         assert (await kv.get("n")).value == b"1"
 
     run(script)
 
 
-@rules.catches("bulk", "no window", "frontends.redis.pipeline:Pipeline.start_commands", "+= _size_of(command)", "+= 0")
+@rules.catches("bulk", "no window", PIPELINE + "start_commands", "+= _size_of(command)", "+= 0")
 def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds():
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0)

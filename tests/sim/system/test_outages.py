@@ -8,32 +8,28 @@ from unittest import mock
 import pytest
 from harness.rules import Rules
 
-from paxoskv.core.address import Address
 from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.sim.system.nodes import InlineWorker
 from paxoskv.transactions.results import UNANSWERED
-from sim.system.gateways import INCR, Redis, blocked, start_gateway
+from sim.system.gateways import INCR, Redis, blocked, codes, connect, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api  # noqa: F401
 
 SLOWEST_S = 5
 STALLS = "frontends.stalls:Stalls."
 HOSTS = pytest.mark.parametrize("host", ["gateway", "node"])
+ORDERS = pytest.mark.parametrize("order", ["FULL", "KEY"])
 PATTERNS = {
     "one lock": (4, lambda number: [f"SET lock {number} NX"]),
     "many keys": (200, lambda number: [f"SET k{number} {number}"]),
     "one counter": (200, lambda number: ["INCR n", "PTTL n"]),
+    "sessions": (100, lambda number: [f"GET k{number}" if number % 10 else f"SET k{number} v"]),
     "one script": (4, lambda number: [f"EVAL {INCR} 2 a b"]),
     "many transactions": (20, lambda number: ["MULTI", f"SET a{number} 1", f"SET b{number} 1", "EXEC"]),
     "deletions": (4, lambda number: [f"GET g{number}", f"DEL k{number} j{number}"]),
     "scans": (2, lambda number: ["SCAN 0"]),
 }
 rules = Rules()
-
-
-async def connect(stage, host):
-    address = (await start_gateway(stage)).redis_address if host == "gateway" else stage.server(1).client_address
-    return await Redis.open(Address.parse(str(address)))
 
 
 async def send_steadily(stage, redis, per_s, seconds, commands_of):
@@ -56,15 +52,16 @@ async def send_steadily(stage, redis, per_s, seconds, commands_of):
 
 
 @rules.catches(
-    "wait", "no timeouts", STALLS + "record", "host.now() >= deadline - _EARLY_S", "False", "gateway", "one lock"
+    "wait", "no timeouts", STALLS + "record", "host.now() >= deadline - _EARLY_S", "False", "gateway", "one lock", "KEY"
 )
 @HOSTS
+@ORDERS
 @pytest.mark.parametrize("pattern", PATTERNS)
-def test_no_reply_takes_much_longer_than_a_timeout_and_no_refused_write_runs(host, pattern):
+def test_no_reply_takes_much_longer_than_a_timeout_and_no_refused_write_runs(host, pattern, order):
     per_s, commands_of = PATTERNS[pattern]
 
     async def script(stage, kv):
-        redis = await connect(stage, host)
+        redis = await connect(stage, host, order)
         with stage.killed(2, 3):
             await asyncio.sleep(1)
             reading = await send_steadily(stage, redis, per_s, 8, commands_of)
@@ -80,12 +77,13 @@ def test_no_reply_takes_much_longer_than_a_timeout_and_no_refused_write_runs(hos
     run(script)
 
 
-@rules.catches("wait", "only a gateway", STALLS + "record", "host.now() >= deadline - _EARLY_S", "False")
-def test_the_wait_is_bounded_on_a_node_whose_peers_answer_but_cannot_write():
+@rules.catches("wait", "only a gateway", STALLS + "record", "host.now() >= deadline - _EARLY_S", "False", "KEY")
+@ORDERS
+def test_the_wait_is_bounded_on_a_node_whose_peers_answer_but_cannot_write(order):
     """A node that has lost its links refuses commands at once, so only such a fault makes them wait there."""
 
     async def script(stage, kv):
-        redis = await connect(stage, "node")
+        redis = await connect(stage, "node", order)
         for node in (2, 3):
             stage.server(node).node._storage.stall(True)
         replies = await (await send_steadily(stage, redis, 4, 8, PATTERNS["one lock"][1]))
@@ -123,15 +121,16 @@ def has_quorum(stage, key, dead):
 @HOSTS
 @pytest.mark.parametrize("case", ["KEY", "FULL", "two keys"])
 def test_the_keys_of_healthy_shards_keep_working(host, case):
+    """With the full order, only reads do: a write is refused if it has arrived before another's failure (G6)."""
+
     def keys_of(number):
         return [f"k{number}", f"j{7 * number}"][: 1 + (case == "two keys")]
 
     def commands_of(number):
-        return [f"MGET {' '.join(keys_of(number))}" if case == "two keys" else f"SET k{number} v"]
+        return [{"KEY": "SET {} v", "FULL": "GET {}", "two keys": "MGET {} {}"}[case].format(*keys_of(number))]
 
     async def script(stage, kv):
-        redis = await connect(stage, host)
-        await redis.call("CLIENT ORDER FULL" if case == "FULL" else "PING")
+        redis = await connect(stage, host, "KEY" if case == "KEY" else "FULL")
         with stage.paused(4, 5):
             replies = await (await send_steadily(stage, redis, 300 if case == "KEY" else 30, 6, commands_of))
         expected = [all(has_quorum(stage, key, (4, 5)) for key in keys_of(each)) for each in range(len(replies))]
@@ -146,11 +145,13 @@ def test_the_keys_of_healthy_shards_keep_working(host, case):
 @rules.catches(
     "wait",
     "a whole timeout",
-    "frontends.redis.order:Order.set_deadline",
-    "self._stalls.timed_out_at + _AFTER_TIMEOUT_S",
+    "frontends.redis.pipeline:Pipeline._deadline_of",
+    "self.stalls.timed_out_at + _AFTER_TIMEOUT_S",
     "0",
 )
 def test_the_wait_is_also_bounded_if_the_gateway_reaches_nodes_that_do_not_reach_each_other():
+    """GETV joins no batch, so each read could take a timeout."""
+
     async def script(stage, kv):
         redis, nodes = await connect(stage, "gateway"), range(1, 6)
         keys = sorted(map(str, range(200)), key=lambda key: replicas_of(stage, key))
@@ -158,14 +159,19 @@ def test_the_wait_is_also_bounded_if_the_gateway_reaches_nodes_that_do_not_reach
         with blocked(stage, nodes, nodes):
             await asyncio.sleep(1)
             began = stage.now
-            await redis.pipeline("CLIENT ORDER FULL", *[f"GET {key}" for key in by_shard[0][:4] + by_shard[1][:4]])
+            await redis.pipeline(*[f"GETV {key}" for key in by_shard[0][:4] + by_shard[1][:4]])
             assert stage.now - began < SLOWEST_S
 
     run(script, nodes=5, replicas=3)
 
 
+def mset(keys):
+    """Return an MSET of the first 20 keys. That is enough for the executor to take it for part of a bulk load."""
+    return "MSET " + " ".join([f"{key} 1" for key in itertools.islice(keys, 20)])
+
+
 @rules.catches(
-    "wait", "bulk jobs", "frontends.redis.atomic.executor:Executor._commit_bulk", "is_error(results[0])", "False"
+    "wait", "bulk jobs", "frontends.redis.atomic.executor:Executor._commit_bulk", "if is_error(", "if 0 and ("
 )
 def test_the_msets_of_many_connections_do_not_each_wait_for_a_timeout_in_turn():
     async def script(stage, kv):
@@ -174,7 +180,7 @@ def test_the_msets_of_many_connections_do_not_each_wait_for_a_timeout_in_turn():
         with stage.killed(2, 3):
             await asyncio.sleep(1)
             began = stage.now
-            replies = await asyncio.gather(*[each.call("MSET a 1 b 1") for each in clients])
+            replies = await asyncio.gather(*[each.call(mset(range(20))) for each in clients])
             assert stage.now - began < SLOWEST_S
         assert {reply.split()[0] for reply in replies} <= {"-UNAVAILABLE", "-OVERLOADED"}
 
@@ -215,14 +221,17 @@ def test_neither_do_msets_that_share_a_batch_across_shards():
         clients, dispatcher = [await connect(stage, "node") for _ in range(5)], stage.server(1).node.dispatcher
         dispatcher.replicas_of = lambda key: (1, 2, 3, key[-1])  # A shard for each key.
 
-        def time_out(transaction, needs, session):
-            answer = [(transaction.operation, UNANSWERED)]
-            asyncio.get_running_loop().call_later(
-                transaction.operation.deadline - dispatcher.now(), dispatcher.deliver, answer
-            )
+        def time_out(operation, session, is_counted):
+            answer = [(operation, UNANSWERED)]
+            asyncio.get_running_loop().call_later(operation.deadline - dispatcher.now(), dispatcher.deliver, answer)
 
-        dispatcher.begin, began = time_out, stage.now
-        await asyncio.gather(*[each.call(f"MSET hot 1 k{number} 1") for number, each in enumerate(clients)])
+        dispatcher.submit_transaction, began = time_out, stage.now
+        await asyncio.gather(
+            *[
+                each.call(mset([f"k{number}", *[f"hot{each}-" for each in range(19)]]))
+                for number, each in enumerate(clients)
+            ]
+        )
         assert stage.now - began < SLOWEST_S
 
     run(script)
@@ -236,7 +245,7 @@ def key_in(stage, is_healthy, dead=(4, 5)):
 @pytest.mark.parametrize("command", ["MSET", "DEL"])
 def test_a_failed_command_on_two_shards_does_not_get_the_healthy_one_refused(command):
     async def script(stage, kv):
-        redis, good = await connect(stage, "node"), key_in(stage, True)
+        redis, good = await connect(stage, "node", "KEY"), key_in(stage, True)
         keys = [next(key_in(stage, False)), next(good)]
         for node in (4, 5):
             stage.server(node).node._storage.stall(True)
@@ -248,31 +257,32 @@ def test_a_failed_command_on_two_shards_does_not_get_the_healthy_one_refused(com
     run(script, nodes=5, replicas=3)
 
 
-def test_an_mset_on_a_healthy_shard_succeeds_behind_another_connections_msets_on_a_lost_one():
+def test_an_mset_on_a_healthy_shard_succeeds_behind_other_connections_msets_on_a_lost_one():
     async def script(stage, kv):
         gateway, good, bad = await start_gateway(stage), key_in(stage, True), key_in(stage, False)
-        one, other = [await Redis.open(gateway.redis_address) for _ in range(2)]
+        other, *loaders = [await Redis.open(gateway.redis_address) for _ in range(7)]
         with stage.paused(4, 5):
-            gateway.gateway.connections.redis.executor._window._free = 4
-            one.send(*[f"MSET {next(bad)} 1 {next(bad)} 1" for _ in range(6)])
+            gateway.gateway.connections.redis.executor._window._free = 40
+            for each in loaders:
+                each.send(mset(bad))
             await asyncio.sleep(0.1)
             async with asyncio.timeout(SLOWEST_S):
-                assert await other.call(f"MSET {next(good)} 1 {next(good)} 1") == "OK"
+                assert await other.call(mset(good)) == "OK"
 
     run(script, nodes=5, replicas=3)
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-def test_a_busy_key_gets_only_its_own_commands_refused_also_through_a_single_node(mode):
+@pytest.mark.parametrize(("order", "command", "reply"), [("KEY", "SET k{} v", "OK"), ("FULL", "GET k{}", None)])
+def test_a_busy_key_gets_only_its_own_commands_refused_also_through_a_single_node(mode, order, command, reply):
     async def script(stage, kv):
         gateway = await start_gateway(stage)
-        redis = await Redis.open(gateway.redis_address)
+        redis = await Redis.open(gateway.redis_address, order)
         with stage.cut_link(gateway.host, 1), stage.cut_link(gateway.host, 3):
             await asyncio.sleep(4)
             with mock.patch.object(InlineWorker, "evaluate", side_effect=lambda *_: asyncio.Future()):
-                sets = [f"SET k{number} v" for number in range(400)]
-                replies = await redis.pipeline(f"EVAL {INCR} 1 busy", *sets, "GET busy")
-        assert [reply.split()[0] for reply in replies] == ["-OVERLOADED", *["OK"] * 400, "-OVERLOADED"]
+                replies = await redis.pipeline(f"EVAL {INCR} 1 busy", *map(command.format, range(400)), "GET busy")
+        assert codes(replies) == ["-OVERLOADED", *[reply] * 400, "-OVERLOADED"]
 
     run(script, mode)
 

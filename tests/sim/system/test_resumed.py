@@ -73,7 +73,7 @@ async def written(kv, prefix):
 
 @catches("no timeout", JUDGE, "waited_s >= timeout_s", "False", "paxos")
 @catches("redis", "frontends.redis.pipeline:Pipeline._try_refuse_abandoned", "operation.kind == GET", "True", "paxos")
-@catches("jobs", "frontends.redis.atomic.batch:JobBatch.commit", "job.is_abandoned()", "False", "paxos")
+@catches("jobs", "frontends.redis.atomic.executor:Executor._commit", "each.is_abandoned()", "False", "paxos")
 @catches("native", "server.clients.connection:ClientConnection._admit", "request.kind != GET", "False", "paxos")
 @catches("http", "frontends.http.connection:Connection._check_open", "raise error_of(ABANDONED)", "pass", "paxos")
 @MODES
@@ -113,18 +113,23 @@ def test_after_a_short_pause_only_the_writes_of_closed_connections_are_dropped(m
     run(script, mode)
 
 
-@catches("all are as young as the last", "frontends.redis.pipeline:Pipeline._next_arrival", "== 1", "> 0")
-def test_reads_and_a_last_write_from_the_end_of_a_long_pause_run():
+@catches("all are as young as the last", "frontends.redis.pipeline:Pipeline._next_arrival", "== 1", "> 0", "KEY", b":1")
+@pytest.mark.parametrize(("order", "last"), [("KEY", b":1"), ("FULL", b"-UNAVAILABLE")])
+def test_reads_and_a_last_write_from_the_end_of_a_long_pause_run(order, last):
+    """That write is refused if its connection keeps the full order, and an earlier write was refused (G6)."""
+
     async def script(stage, kv):
         await enable_api(stage)
         shared = await Line.open(stage)
+        shared.send(f"CLIENT ORDER {order}\r\n".encode())
+        await stage.until(lambda: shared.received)
         with stage.paused(1):
             shared.send(b"INCR n\r\nGET n\r\n")
             await asyncio.sleep(4)
             shared.send(b"INCR n\r\n")
             await write_each(stage, "late")
         assert await written(kv, "late") == list(WRITES)
-        assert shared.received.splitlines()[1:] == [b"$-1", b":1"]
+        assert [each.split()[0] for each in shared.received.splitlines()] == [b"+OK", b"-OVERLOADED", b"$-1", last]
 
     run(script)
 
@@ -188,18 +193,24 @@ def test_input_that_flow_control_left_in_the_socket_is_refused_too():
 
 
 @MODES
-@pytest.mark.parametrize(("read", "per_commit", "limit"), [("GETV", 1, 20), ("GET", 32, 200)])
-def test_commands_that_were_queued_in_the_node_are_refused_and_one_behind_them_runs(mode, read, per_commit, limit):
-    """GETV shares no commit. With GET, a commit has up to 32 of the 300 increments, so more run before the pause."""
+@pytest.mark.parametrize("order", ["FULL", "KEY"])
+@pytest.mark.parametrize(("read", "count", "per_commit", "limit"), [("GETV", 150, 1, 20), ("GET", 400, 128, 700)])
+def test_commands_that_were_queued_in_the_node_are_refused_and_one_behind_them_runs(
+    mode, order, read, count, per_commit, limit
+):
+    """GETV shares no commit. With GET, a commit has up to 128 of the 800 increments, so more run before the pause."""
 
     async def script(stage, kv):
         line = await Line.open(stage)
+        line.send(f"CLIENT ORDER {order}\r\n".encode())
         for _ in range(2):  # Some wait for their key, some for room in the pipeline, and some to be parsed.
-            line.send(f"INCR n\r\n{read} n\r\n".encode() * 150)
+            line.send(f"INCR n\r\n{read} n\r\n".encode() * count)
             await asyncio.sleep(0.01)
         with stage.paused(1):
             await asyncio.sleep(3.1)
             before = int((await kv.get("n")).value)
+        if order == "FULL":  # A write must arrive after the first refusal (G6).
+            await stage.until(lambda: b"\n-" in line.received)
         line.write("fresh")
         await stage.until(lambda: line.received.endswith(b"+OK\r\n"))
         assert int((await kv.get("n")).value) <= before + per_commit < limit, "one commit may have started"

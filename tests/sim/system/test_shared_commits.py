@@ -8,18 +8,16 @@ import pytest
 from harness.rules import Rules
 
 from paxoskv.core import errors
-from paxoskv.core.address import Address
 from paxoskv.frontends.redis.atomic.executor import _InterruptibleWorker
 from paxoskv.frontends.redis.atomic.messages import Refusal
 from paxoskv.frontends.redis.atomic.process import WorkerFailed
-from sim.system.gateways import Redis, at_first_evaluation, blocked, start_gateway
+from sim.system.gateways import Redis, at_first_evaluation, blocked, codes, connect, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 from sim.system.test_resumed import Line
 
 INCR = "EVAL \"return redis.call('incr', KEYS[1])\" 1 k"
 TAKE = "EVAL \"return tonumber(redis.call('getdel', KEYS[1]))\" 1 k"
-LEND = "frontends.redis.order:Order._lend_followers"
 ORDER = "frontends.redis.order:Order."
 BOTH = "\"redis.call('incr', KEYS[2]) return redis.call('incr', KEYS[1])\""
 PATTERNS = {
@@ -34,6 +32,16 @@ PATTERNS = {
     "INCR and PTTL": ["INCR k", "PTTL k"],
     "GET and EXPIRE": ["GET session", "EXPIRE session 60"],
 }
+RETURNING_VALUES = {
+    "GETSET": ["GETSET k {}"],
+    "GETDEL": ["GETDEL k"],
+    "SET and GETDEL": ["SET k {}", "GETDEL k"],
+    "GETEX": ["GETEX session EX 60"],
+    "INCRBYFLOAT": ["INCRBYFLOAT total 0.5"],
+    "MGET with a common key": ["MGET session user{}"],
+}
+ORDERS = pytest.mark.parametrize("order", ["FULL", "KEY"])
+GATEWAY = ("paxos", "gateway", "FULL")
 rules = Rules()
 
 
@@ -72,26 +80,13 @@ def test_sixty_scripts_take_no_longer_through_one_connection_than_through_sixty(
     run(script, mode)
 
 
-@rules.catches("order", "overtakes", "frontends.redis.atomic.executor:_borrow_followers", "= previous,", "= index,")
-@rules.catches("order", "deletes early", LEND, "may_delete = False", "may_delete = True")
-def test_a_script_that_deletes_waits_for_earlier_commands_and_later_scripts_wait_for_it():
-    async def script(stage, kv):
-        slow = ["SET data 1", "GETV data"] * 15
-        replies = asyncio.ensure_future(send(stage, [*slow, INCR, INCR, TAKE, INCR, "INCR k", INCR]))
-        await asyncio.sleep(0.02)
-        assert (await kv.get("k")).value == b"2"
-        assert numbers(await asyncio.wait_for(replies, 1))[15:] == [1, 2, 2, 1, 2, 3]
-
-    run(script)
-
-
 def test_a_close_during_a_shared_commit_leaves_the_key_usable():
     async def script(stage, kv):
         line = await Line.open(stage)
-        line.send(f"{INCR}\r\n".encode() * 100)
+        line.send(f"{INCR}\r\n".encode() * 300)
         await asyncio.sleep(0.002)
         line.transport.cut()
-        assert numbers(await send(stage, [INCR])) == [65]
+        assert numbers(await send(stage, [INCR])) == [257]
 
     run(script)
 
@@ -126,23 +121,40 @@ def test_exec_fails_if_the_script_before_it_has_seen_a_value_in_a_key_that_was_a
     run(script)
 
 
-async def connect(stage, host="gateway"):
-    if host == "gateway":
-        return await Redis.open((await start_gateway(stage)).redis_address)
-    return await Redis.open(Address.parse(stage.server(1).client_address))
+async def assert_2000_calls_a_second(stage, redis, patterns):
+    rates = {}
+    await redis.call("SET session x")
+    for name, commands in patterns.items():
+        began = stage.now
+        replies = await redis.pipeline(*[each.replace("{}", str(count)) for count in range(200) for each in commands])
+        rates[name] = 200 / (stage.now - began)
+        assert not [reply for reply in replies if isinstance(reply, str) and reply.startswith("-")], name
+    assert min(rates.values()) > 2000, rates
 
 
-@pytest.mark.parametrize(("mode", "host"), [("paxos", "gateway"), ("paxos", "node"), ("raft", "gateway")])
-def test_one_connection_makes_2000_calls_a_second_on_the_same_keys(mode, host):
+@pytest.mark.parametrize(
+    ("mode", "host", "order"),
+    [("paxos", "gateway", "FULL"), ("paxos", "node", "FULL"), ("raft", "gateway", "FULL"), ("paxos", "gateway", "KEY")],
+)
+def test_one_connection_makes_2000_calls_a_second_on_the_same_keys(mode, host, order):
     async def script(stage, kv):
-        redis, rates = await connect(stage, host), {}
-        await kv.put("session", "x")
-        for name, commands in PATTERNS.items():
-            began = stage.now
-            replies = await redis.pipeline(*commands * 200)
-            rates[name] = 200 / (stage.now - began)
-            assert not [reply for reply in replies if isinstance(reply, str) and reply.startswith("-")], name
-        assert min(rates.values()) > 2000, rates
+        await assert_2000_calls_a_second(stage, await connect(stage, host, order), PATTERNS)
+
+    run(script, mode)
+
+
+@rules.catches(
+    "rate", "writes leave alone", ORDER + "_batch_length", "if steps >=", "if not has_writes and steps >=", *GATEWAY
+)
+@rules.catches(
+    "rate", "reads leave alone", ORDER + "_batch_length", "if steps >=", "if has_writes and steps >=", *GATEWAY
+)
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.parametrize("host", ["gateway", "node"])
+@ORDERS
+def test_writes_that_return_a_value_share_commits_and_so_do_mgets_with_a_common_key(mode, host, order):
+    async def script(stage, kv):
+        await assert_2000_calls_a_second(stage, await connect(stage, host, order), RETURNING_VALUES)
 
     run(script, mode)
 
@@ -171,7 +183,9 @@ def test_plain_commands_get_the_same_replies_in_a_shared_commit_and_need_no_work
     run(script)
 
 
-@rules.catches("order", "no version", ORDER + "_may_share_commit", "call.uses_version or", "")
+@rules.catches(
+    "order", "no version", "frontends.redis.commands.table:SingleCall.batch_operations", "self.uses_version", "False"
+)
 def test_commands_that_use_a_version_get_a_committed_one():
     async def script(stage, kv):
         redis = await connect(stage)
@@ -181,24 +195,26 @@ def test_commands_that_use_a_version_get_a_committed_one():
     run(script)
 
 
-@rules.catches("order", "overtakes the first key", ORDER + "_may_join_group", "not line[-1].keys", "False", "a")
-@rules.catches(
-    "order", "overtakes another key", ORDER + "_may_join_group", "self.blocked.keys().isdisjoint(keys[1:])", "True", "b"
-)
+@rules.catches("order", "overtakes a key", ORDER + "add", "call.line == COMMON_LINE or", "", "a", "KEY")
+@rules.catches("order", "is overtaken", ORDER + "add", "or COMMON_LINE in self.lines", "", "b", "KEY")
+@ORDERS
 @pytest.mark.parametrize("key", "ab")
-def test_a_job_on_two_keys_does_not_overtake_a_command_on_one_of_them(key):
+def test_a_job_on_two_keys_does_not_overtake_a_command_on_one_of_them(key, order):
     async def script(stage, kv):
-        redis, both = await connect(stage), ["MULTI", "INCR a", "INCR b", "EXEC"]
+        redis, both = await connect(stage, "gateway", order), ["MULTI", "INCR a", "INCR b", "EXEC"]
         replies = await redis.pipeline(*both * 2, f"INCRBY {key} 10", *both * 2)
         assert replies[8] == 12
         assert replies[-1] == [4 + 10 * (key == each) for each in "ab"]
         assert await redis.call("MGET a b") == list(map(str, replies[-1]))
+        assert await redis.call(*[f"SET {key} 1", f"GETV {key}"] * 4, f"SET {key} 7", "MGET a b") == [
+            "7" if key == each else "4" for each in "ab"
+        ]
 
     run(script)
 
 
 @rules.catches(
-    "order", "a read is in doubt", "frontends.redis.pipeline:Pipeline._finish_single", "definite(result)", "result"
+    "order", "a read is in doubt", "frontends.redis.pipeline:Pipeline._finish_batch", "definite(result)", "result"
 )
 def test_a_shared_commit_in_doubt_takes_effect_at_most_once_and_its_reads_fail_definitely():
     async def script(stage, kv):
@@ -214,20 +230,19 @@ def test_a_shared_commit_in_doubt_takes_effect_at_most_once_and_its_reads_fail_d
 
             host.submit = lose_replies_of_commit
             replies = await redis.pipeline(*["INCR k", "GET k"] * 4)
-        assert [str(each).split()[0] for each in replies] == ["1", *["-UNAVAILABLE", "-UNKNOWN"] * 3, "-UNAVAILABLE"]
+        assert codes(replies) == ["-UNKNOWN", "-UNAVAILABLE"] * 4
         await asyncio.sleep(0.5)
         assert (await kv.get("k")).value == b"4"
 
     run(script)
 
 
-@rules.catches("order", "waits for a later script", LEND, "and not isinstance(first.operation, Job)", "and False")
 @rules.catches(
     "order",
     "waits for another's script",
     "frontends.redis.atomic.executor:Executor.submit",
-    "= self._plain_queues",
-    "= self._one_key_queues",
+    "bool(segment.jobs)",
+    "True",
 )
 def test_plain_commands_do_not_wait_for_a_busy_worker():
     async def script(stage, kv):
@@ -235,20 +250,29 @@ def test_plain_commands_do_not_wait_for_a_busy_worker():
         with mock.patch.object(_InterruptibleWorker, "evaluate", side_effect=lambda _: asyncio.Future()):
             other.send(INCR)
             await asyncio.sleep(0.1)
-            redis.send(*["INCR k", "GET k"] * 4, INCR)
+            redis.send(*["INCR k", "GET k"] * 4)
             assert await asyncio.wait_for(redis.read_many(8), 1) == [1, "1", 2, "2", 3, "3", 4, "4"]
 
     run(script)
 
 
-@rules.catches("pause", "shared reads", ORDER + "_job_of", "call.kind != GET", "True")
-def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run():
+@rules.catches(
+    "pause",
+    "shared reads",
+    "frontends.redis.atomic.executor:Executor._commit",
+    "next(filter(writes, each.commands))",
+    "each.commands[0]",
+    "KEY",
+    "-OVERLOADED",
+)
+@pytest.mark.parametrize(("order", "later"), [("FULL", "-UNAVAILABLE"), ("KEY", "-OVERLOADED")])
+def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run(order, later):
     async def script(stage, kv):
-        redis = await connect(stage, "node")
+        redis = await connect(stage, "node", order)
         with stage.paused(1):
-            redis.send(*["INCR k", "GET k"] * 6)
+            redis.send(*["GET k", "INCR k"] * 6)
             await asyncio.sleep(4)
-        assert [each and each.split()[0] for each in await redis.read_many(12)] == ["-OVERLOADED", None] * 6
+        assert codes(await redis.read_many(12)) == [None, "-OVERLOADED", *[None, later] * 5]
 
     run(script)
 
