@@ -380,3 +380,11 @@ def test_the_gateway_is_compared_with_direct_calls(tmp_path: Path) -> None:
     assert written.pop("Failed or doubled")["gateway"] == {"value": 0}
     assert len(written) == 8
     assert all(cell["value"] > 0 for row in written.values() for cell in row.values())
+
+
+def test_the_orders_of_a_redis_pipeline_are_compared(tmp_path: Path) -> None:
+    path = tmp_path / "out.json"
+    run("bench.redis_order", "--quick", "--json", str(path))
+    written = json.loads(path.read_text())["figures"]
+    assert {"Bulk SET, gateway", "Bulk SET, node"} <= written.keys()
+    assert all([row.keys() == {"full order", "key order", "ratio"} for row in written.values()])
