@@ -385,6 +385,6 @@ def test_the_gateway_is_compared_with_direct_calls(tmp_path: Path) -> None:
 def test_the_orders_of_a_redis_pipeline_are_compared(tmp_path: Path) -> None:
     path = tmp_path / "out.json"
     run("bench.redis_order", "--quick", "--json", str(path))
-    written = json.loads(path.read_text())["figures"]
+    written = json.loads(path.read_text())
     assert {"Bulk SET, gateway", "Bulk SET, node"} <= written.keys()
     assert all([row.keys() == {"full order", "key order", "ratio"} for row in written.values()])
