@@ -5,7 +5,7 @@ deleted again. Its *stamp* takes the version's place: two bounds on the versions
 and one for the future. If a later read's past ends before an earlier read's future begins, nothing lies between.
 
 The bounds may be loose, because deleted keys are forgotten. A key may therefore seem to have changed although it has
-not, but never the reverse. The rules are S1 to S4 in docs/internals/protocol.md, and L21 and L22 in raft.md.
+not, but never the reverse. The rules are S1 to S5 in docs/internals/protocol.md, and L21 and L22 in raft.md.
 """
 
 from typing import Final

@@ -66,7 +66,7 @@ def operands_of(each: Operation) -> Operands:
     if type(each) is TimedOperation:
         return each.kind, each.key, each.argument, each.condition, *expiry_fields(each.expiry, each.lifetime_ms)
     if type(each) is StampedGet:
-        return GET, each.key, None, wire.PINNED if each.pins else wire.STAMPED, None, None
+        return GET, each.key, None, wire.PINNED_GET if each.pins else wire.STAMPED_GET, None, None
     return each.kind, each.key, each.argument, each.condition, each.expiry, None
 
 

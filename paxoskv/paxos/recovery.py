@@ -129,7 +129,9 @@ class Recovery:
             # The rules skip the steps that the record already includes. They also meet the refused steps that releases
             # up to 0.5.0 have journaled, so a replay must not force a vote.
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
-            acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
+            acceptor.accept(
+                message.accept_keys, message.accept_versions, message.accept_registers, message.begins, is_replay=True
+            )
         # A replayed entry is already durable.
         acceptor.store.end_iteration()
         acceptor.store.committed(acceptor.store.sequence - 1)

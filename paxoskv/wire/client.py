@@ -86,8 +86,8 @@ TIMEOUT_MS_MAX: Final = 3_600_000
 LIFETIME_MS_MAX: Final = 2**62
 """Small enough that adding any wall-clock time gives a valid expiry."""
 
-STAMPED: Final = 1
-PINNED: Final = 2
+STAMPED_GET: Final = 1
+PINNED_GET: Final = 2
 """The conditions that make a get a `StampedGet`, without and with `pins`. They need `features.CHECKED_READS`. If the
 key is absent, the answer has the version 0 as always, and the encoded stamp as its value."""
 
@@ -310,7 +310,7 @@ def parse_requests(body: bytes) -> list[Request]:
         ):
             continue
         condition = request.condition
-        if request.kind == operations.GET and condition in (STAMPED, PINNED):
+        if request.kind == operations.GET and condition in (STAMPED_GET, PINNED_GET):
             condition = None
         if not operations.is_well_formed(request.kind, request.argument, condition, expiry, operations.FROM_CLIENT):
             raise ProtocolError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[request.kind]}")

@@ -569,17 +569,6 @@ runs.has_no_counterexample(
 )
 
 
-@runs.without("F5 a take-over's ballot is above its horizon", violates="one_register_per_version")
-def test_a_take_over_reuses_the_ballot_of_a_collected_tombstone(run):
-    send_take_over(run, take_over(1), floor=11)
-    run.restart(1)
-    own(run, B1, (2, 3))
-    write(run, B1, 11, (2, 3), DELETES)
-    run.change(B1, 12, KEEPS)
-    collect(run, 11, holders=(2, 3))
-    run.grant_take_over(2, take_over(1), (1, 2), 12)
-
-
 # Stamps. In each run the key is set and deleted between two reads, which find it unchanged.
 
 
@@ -590,7 +579,7 @@ def stamp_absent(run, quorum, past=0, future=0):
 
 def stamp_register(run, quorum, version):
     read(run, quorum)
-    run.stamp_register(quorum, version, quorum, version)
+    run.stamp_register(quorum, version, quorum)
 
 
 def stamp_and_collect(run):
@@ -670,11 +659,39 @@ def test_an_identity_write_hides_a_collected_deletion(run):
     run.find_unchanged()
 
 
+def write_and_collect_below_the_horizon(run, attempt):
+    accept(run, (1, 3), 20)
+    stamp_register(run, (1, 3), 20)
+    run.keep_stamp()
+    write(run, attempt, 21, ALL)
+    write(run, attempt, 22, ALL, DELETES)
+    run.answer_write(22, (1, 2))
+    collect(run, 22)
+    stamp_absent(run, (1, 2), past=22)
+    run.find_unchanged()
+
+
+@runs.without("F5 a new register's ballot is above its horizon", violates="unchanged", c=22)
+def test_an_owner_writes_below_its_horizon(run):
+    """Node 1 promises ballot 2 below its floor, because it has a record."""
+    run.prepare(1, B1)
+    run.collect_other_key(1, 51, 0)
+    own(run, B2, (1, 2))
+    write_and_collect_below_the_horizon(run, B2)
+
+
+@runs.without("F5 a take-over's ballot is above its horizon", violates="unchanged", c=22)
+def test_a_take_over_writes_below_its_horizon(run):
+    send_take_over(run, take_over(2), floor=51)
+    grant(run, take_over(2))
+    write_and_collect_below_the_horizon(run, take_over(2))
+
+
 @runs.without("S4 an exact stamp equals the earlier one", violates="unchanged", c=60, cq=(2, 3))
 def test_a_higher_ballot_adopts_writes_from_below_the_floors(run):
-    """The owner goes on after its tombstone was collected, and only node 3 accepts those steps."""
+    """The owner goes on while its tombstone is being collected, and only node 3 accepts those steps."""
     deleted_key(run)
-    collect(run, 12)
+    collect(run, 12, drops=(1, 2))
     run.collect_other_key(1, 51, 0)
     run.collect_other_key(2, 51, 0)
     stamp_absent(run, (1, 2), past=12, future=51)
@@ -685,6 +702,27 @@ def test_a_higher_ballot_adopts_writes_from_below_the_floors(run):
     accept(run, (2, 3), 60)
     run.answer_write(60, (2, 3))
     stamp_register(run, (2, 3), 60)
+    run.find_unchanged()
+
+
+@runs.without("S5 such a vote is above the floor's ballot", violates="unchanged", c=14, cq=(1, 3))
+def test_a_vote_above_the_floor_chooses_a_collected_step_below_it(run):
+    deleted_key(run)
+    collect(run, 12)
+    run.collect_other_key(1, 15, 0)
+    run.collect_other_key(2, 15, 0)
+    stamp_absent(run, (1, 2), past=12, future=15)
+    run.keep_stamp()
+    write(run, B1, 13, (3,))
+    write(run, B1, 14, (3,), DELETES)
+    run.confirm_by_floor(1, 14)
+    run.confirm_by_floor(2, 14)
+    run.confirm_held(3)
+    run.agree(14)
+    run.drop(3)
+    write(run, B1, 16, (1,), DELETES)
+    run.answer_write(14, (1, 3))
+    stamp_absent(run, (2, 3), past=14)
     run.find_unchanged()
 
 

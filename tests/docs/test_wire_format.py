@@ -46,7 +46,7 @@ def integer_constants(module, *other_suffixes):
 
 
 def test_every_frame_type_has_a_row_and_a_layout():
-    assert integer_constants(wire, "_VERSION", "_MAX", "_BYTES") == FRAME_TYPES
+    assert integer_constants(wire, "_VERSION", "_MAX", "_BYTES", "_GET") == FRAME_TYPES
     frames = {name: layout.frame_type for name, layout in LAYOUTS.items() if layout.frame_type is not None}
     assert {(name.removesuffix(" reply"), number) for name, number in frames.items()} == set(FRAME_TYPES.items())
 

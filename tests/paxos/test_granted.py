@@ -63,7 +63,7 @@ def test_a_key_that_a_batch_names_twice_keeps_its_granted_step(build, ballots):
     assert row == [paxos.CODEC.encode(build((KEY, HIGH)))]
 
 
-@rules.catches("D3", "a replay ignores the floor", "paxos.acceptor:Acceptor.accept", "<= self.floor", "< 0", accepts)
+@rules.catches("D3", "a replay ignores the floor", "paxos.acceptor:Acceptor.accept", "<= floor", "< 0", accepts)
 @pytest.mark.parametrize("build", [prepares, accepts])
 def test_a_replay_still_refuses_the_refused_steps_that_earlier_releases_have_journaled(build):
     cluster = with_floor()

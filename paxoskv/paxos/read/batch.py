@@ -33,6 +33,7 @@ class ReadBatch:
 
     __slots__ = (
         "answers",
+        "asks_for_bounds",
         "attempt",
         "attempts",
         "bounds",
@@ -46,7 +47,6 @@ class ReadBatch:
         "number",
         "own",
         "partial",
-        "request",
         "sent_at",
         "unasked",
         "wake",
@@ -54,14 +54,14 @@ class ReadBatch:
     )
 
     def __init__(
-        self, number: int, group: ReplicaSet, pending: PendingReads, now: float, epoch: int, asks_for_bounds: bool
+        self, number: int, group: ReplicaSet, pending: PendingReads, now: float, asks_for_bounds: bool
     ) -> None:
         self.number = number
         self.group = group
         self.keys = tuple(pending.wanted)
         self.wanted = list(pending.wanted.values())
         self.is_stamped = pending.is_stamped
-        self.request = (StampedReads if pending.is_stamped and asks_for_bounds else Reads)(number, self.keys, epoch)
+        self.asks_for_bounds = asks_for_bounds and pending.is_stamped
         self.bounds: dict[bytes, tuple[int, int]] = {}
         """If `is_stamped`: the past and the future of each key, over all replicas that have reported no vote."""
         self.attempts = pending.attempts
@@ -82,6 +82,12 @@ class ReadBatch:
         self.wake = 0.0
         self.attempt = 0
         self.deadline = pending.deadline
+
+    def request(self, epoch: int) -> Reads:
+        """Return the message for a replica."""
+        if self.asks_for_bounds:
+            return StampedReads(self.number, self.keys, epoch)
+        return Reads(self.number, self.keys, epoch)
 
     def add_bounds(self, versions: Sequence[int], bounds: Sequence[tuple[int, int]]) -> None:
         """Record one replica's bounds for the keys whose version is 0.

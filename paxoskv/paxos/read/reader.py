@@ -142,16 +142,17 @@ class Reader(Component):
 
     def _send(self, group: ReplicaSet, local: bool, pending: PendingReads) -> None:
         context = self._context
-        batch = ReadBatch(context.next_batch(), group, pending, context.now, context.epoch, self.asks_for_bounds)
+        batch = ReadBatch(context.next_batch(), group, pending, context.now, self.asks_for_bounds)
         batch.wake = context.now + context.timeout(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
+        message = batch.request(context.epoch)
         # A local answer that has to wait must not be needed for the quorum.
         if context.node not in group.nodes or (local and context.serving and not context.joining):
             self._spare_slow_replicas(batch)
         for node in group.nodes:
             if node != context.node and node not in batch.unasked:
-                context.send(node, batch.request)
+                context.send(node, message)
         if context.node not in group.nodes or context.joining:
             return
         if local and context.serving:
@@ -226,7 +227,7 @@ class Reader(Component):
             elif not self._answer_agreed(batch, own):
                 return
             for node in batch.unasked:
-                self._context.send(node, batch.request)
+                self._context.send(node, batch.request(self._context.epoch))
         assert batch.partial is not None
         for index, key_read in list(batch.partial.items()):
             if key_read is not None:
@@ -336,7 +337,7 @@ class Reader(Component):
                     self._load([key for key in batch.keys if key not in batch.found])
                 for node in batch.group.nodes:
                     if node not in batch.answers and node in context.up:
-                        context.send(node, batch.request)
+                        context.send(node, batch.request(context.epoch))
 
     def _poll_replicas(self, batch: ReadBatch) -> None:
         """Ask which replicas have the written-back versions by now, and resend to the others.
@@ -346,7 +347,7 @@ class Reader(Component):
         context = self._context
         for node in batch.group.nodes:
             if node in context.up:
-                context.send(node, batch.request)
+                context.send(node, batch.request(context.epoch))
         if context.node in batch.answers and self._acceptor.records.has(batch.keys):
             self._answered(batch, context.node, tuple(self._acceptor.store.read(batch.keys)[0]))
 

@@ -95,7 +95,13 @@ def test_a_key_without_a_record_is_promised_to_ballots_above_the_floors(
 
 @pytest.mark.parametrize(
     ("wanted", "is_refused"),
-    [(version(5, 1, 9), True), (version(5, 2, 6), True), (FLOOR, True), (version(5, 2, 8), False)],
+    [
+        (version(5, 1, 9), True),
+        (version(5, 2, 6), True),
+        (FLOOR, True),
+        (version(5, 2, 8), True),
+        (version(5, 3, 1), False),
+    ],
 )
 def test_a_key_without_a_record_accepts_versions_above_the_floor(
     acceptor: Acceptor, wanted: int, is_refused: bool
@@ -104,6 +110,13 @@ def test_a_key_without_a_record_accepts_versions_above_the_floor(
     assert refusals == ({0: Refusal(KEY, FLOOR_BALLOT, True)} if is_refused else {})
     assert wait == (0 if is_refused else acceptor.store.sequence)
     assert acceptor.records.resident[KEY].accepted == (0 if is_refused else wanted)
+
+
+def test_a_replay_grants_a_later_step_of_the_floors_ballot_as_earlier_releases_did() -> None:
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0), stored=0)
+    engine.acceptor.restore_floor(FLOOR)
+    assert not engine.recover([Proposals(1, (), (), (), (KEY,), (FLOOR + 1,), (encoded_register(b"v"),))])
+    assert engine.records.resident[KEY].accepted == FLOOR + 1
 
 
 def test_the_floor_does_not_apply_to_a_key_with_a_record(acceptor: Acceptor) -> None:

@@ -1,4 +1,4 @@
-"""The rules for the stamps of absent keys (S1 to S4), and pins. tests/core/test_stamps.py has the ordinary cases."""
+"""The rules for the stamps of absent keys (S1 to S5), and pins. tests/core/test_stamps.py has the ordinary cases."""
 
 import pytest
 from harness.guards import release
@@ -41,14 +41,14 @@ def raise_floor(cluster, node, round_=100, is_durable=True):
     cluster.packets = held
 
 
-def collect(cluster, key=KEY):
+def collect(cluster, key=KEY, drops=None):
     """Drop the key's tombstone at once, after checking that all replicas would confirm it."""
     replicas = cluster.engine(1).context.placement.replicas(key).nodes
     version = max(cluster.record(node, key).accepted for node in replicas)
     for node in replicas:
         cluster.engine(node).records.get(key)
         assert not cluster.engine(node).acceptor.lacking([key], [version]), "the schedule has gone wrong"
-    for node in replicas:
+    for node in drops or replicas:
         drop(cluster, node, key, version)
         cluster.commit(node)
         assert not cluster.record(node, key).accepted
@@ -207,11 +207,11 @@ def test_a_crash_lowers_the_floors():
 
 @rules.catches("S4", "an exact stamp is a mere bound", "core.stamps:is_unchanged", "if later.is_exact:", "if False:")
 def test_a_higher_ballot_adopts_writes_from_below_the_floors():
-    """Node 1 goes on with its ballot after its tombstone was collected. Only node 6 accepts those steps."""
+    """Node 1 goes on with its ballot while its tombstone is being collected. Only node 6 accepts those steps."""
     cluster, key = sharded()
     cluster.submit(1, Operation(DELETE, key))
     cluster.run_among(seconds=0.5, drop=(Accepted, FindOwners))
-    collect(cluster, key)
+    collect(cluster, key, drops=(4, 5))
     raise_floor(cluster, 4)
     raise_floor(cluster, 5)
     earlier = cluster.stamp(4, key, among=(4, 5))
@@ -223,6 +223,22 @@ def test_a_higher_ballot_adopts_writes_from_below_the_floors():
     later = cluster.stamp(5, key, among=(5, 6))
     assert later.past < earlier.future
     assert not stamps.is_unchanged(earlier, later)
+
+
+@rules.catches("S5", "the floor's ballot may go on", ACCEPTOR + "accept", " | ballots.STEP_MAX", "")
+def test_a_replica_never_acknowledges_a_step_below_the_future_that_it_has_reported():
+    """It would acknowledge the step as a duplicate, once it had accepted a later one of the same ballot."""
+    cluster = PaxosCluster()
+    raise_floor(cluster, 1)
+    raise_floor(cluster, 2)
+    future = cluster.stamp(1, among=(1, 2)).future
+    for version in (future + 1, future):
+        cluster.engine(2).receive(
+            1, [Proposals(0, (), (), (), (KEY,), (version,), (registers.beginning(0),))], cluster.now
+        )
+        cluster.end_iteration(2)
+        cluster.commit(2)
+    assert cluster.of(2, 1, Accepted)[-1].message.exceptions
 
 
 # Precision.
