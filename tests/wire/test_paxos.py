@@ -87,6 +87,8 @@ any_message: st.SearchStrategy[Message] = st.one_of(
     st.builds(messages.Refused, numbers, refusals),
     st.builds(messages.Reads, numbers, st.lists(keys, max_size=4).map(tuple)),
     st.builds(messages.Versions, numbers, st.lists(st.integers(0, 2**60), max_size=4).map(tuple), numbers),
+    st.builds(messages.StampedReads, numbers, st.lists(keys, max_size=4).map(tuple)),
+    st.just(messages.StampedVersions(1, (0, 7, 0), 9, ((3, 9), (0, 0)))),
     st.builds(messages.Fetches, st.lists(st.builds(messages.Fetch, numbers, keys), max_size=3).map(tuple)),
     st.builds(
         messages.Registers,
@@ -162,6 +164,11 @@ def test_a_damaged_message_is_a_message_or_a_protocol_error(message: Message, da
     except ProtocolError:
         return
     assert type(arrived) in messages.Message.__args__  # type: ignore[attr-defined]
+
+
+def test_stamped_versions_need_bounds_for_each_key_without_a_vote() -> None:
+    with pytest.raises(ProtocolError):
+        paxos.CODEC.decode(paxos.CODEC.encode(messages.StampedVersions(1, (0, 7, 0), 9, ((3, 9),))))
 
 
 structures = st.recursive(
