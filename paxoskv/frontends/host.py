@@ -43,11 +43,10 @@ class Clock(Protocol):
 
 
 class Topology(NamedTuple):
-    """The servers as the host presents them to Redis Cluster clients."""
+    """The servers as a node presents them to Redis Cluster clients."""
 
     own_id: int
-    map: ClusterMap | None
-    """None if the host has no TCP address to announce."""
+    map: ClusterMap
     reachable: set[int]
 
 
@@ -110,7 +109,8 @@ class Host(Protocol):
     def reachable_nodes(self) -> set[int]:
         """Return the nodes that have answered the host lately. A node includes itself."""
 
-    def topology(self) -> Topology: ...
+    def topology(self) -> Topology | None:
+        """None for a gateway, which presents itself as a standalone Redis."""
 
     def status(self) -> dict[str, Any]:
         """Return the data that INFO shows."""

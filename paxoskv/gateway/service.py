@@ -65,8 +65,7 @@ class Gateway:
     def __init__(self, client: Client, settings: Settings, log: Log) -> None:
         self._client, self._settings, self._log = client, settings, log
         self.cluster = ClusterView(client, settings.has_login, log)
-        redis_address = settings.redis if isinstance(settings.redis, Address) else None
-        self.host = GatewayHost(client, self.cluster, log, redis_address, settings.runs_scripts)
+        self.host = GatewayHost(client, self.cluster, log, settings.runs_scripts)
         self.connections = Connections(self.host, Sessions(settings.redis_serial, settings.script_worker))
         self._listeners: list[Port | UnixListener] = []
         self._ready_order: ReadyOrder | None = None

@@ -10,8 +10,6 @@ from harness.monitoring import fetch
 from harness.redis_server import start_script_worker
 from harness.waiting import eventually
 
-from paxoskv.core.slots import SLOTS
-
 pytestmark = pytest.mark.cluster("gateway")
 
 
@@ -51,15 +49,13 @@ def test_without_a_login_auth_is_answered_as_by_a_node_without_users(cluster, ga
 
 
 @pytest.mark.parametrize("cluster", ["gateway", "sharded-gateway"], indirect=True)
-def test_a_cluster_client_sees_one_node_with_all_slots(gateway, kv):
+def test_a_plain_client_reaches_all_shards_and_a_cluster_client_is_refused(gateway, client, kv):
     values = {b"slot/%d" % number: b"%d" % number for number in range(20)}
-    with redis.RedisCluster(*gateway.redis) as client:
-        assert [node.name for node in client.get_nodes()] == [str(gateway.redis)]
-        assert list(client.cluster_slots()) == [(0, SLOTS - 1)]
-        assert client.cluster_info()["cluster_state"] == "ok"
-        client.mset_nonatomic(values)
-        assert client.mget_nonatomic(list(values)) == [kv.get(key).value for key in values] == list(values.values())
-        assert set(client.scan_iter("slot/*")) == values.keys()
+    client.mset(values)
+    assert client.mget(list(values)) == [kv.get(key).value for key in values] == list(values.values())
+    assert set(client.scan_iter("slot/*")) == values.keys()
+    with pytest.raises(redis.exceptions.RedisClusterException, match="Cluster mode is not enabled"):
+        redis.RedisCluster(*gateway.redis)
 
 
 def test_a_scan_pattern_may_be_longer_than_a_key(client):

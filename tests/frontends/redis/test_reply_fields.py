@@ -2,11 +2,13 @@
 
 import contextlib
 import re
+import socket
 import subprocess
 
 import pytest
 import redis
 
+from paxoskv.frontends.redis.commands import TABLE
 from paxoskv.tools.local.launcher import free_ports
 
 SINCE_7_2 = ["lib-name", "lib-ver"]
@@ -43,7 +45,7 @@ def test_connection_and_server_replies_have_the_fields_of_redis(ports, port_of_7
         expected = text_shape(theirs("CLIENT INFO"), "=") + [(name, False) for name in SINCE_7_2]
         assert text_shape(ours("CLIENT INFO"), "=") == expected
         assert text_shape(ours("CLIENT LIST ID", ours("CLIENT ID")), "=") == expected
-        for command in ("HELLO 3", "TIME"):
+        for command in ("HELLO 3", "TIME", "ROLE"):
             assert shape(ours(command)) == shape(theirs(command))
         assert ours("CONFIG GET *").keys() <= theirs("CONFIG GET *").keys()
         assert names_in(ours("COMMAND")) <= names_in(theirs("COMMAND"))
@@ -51,6 +53,21 @@ def test_connection_and_server_replies_have_the_fields_of_redis(ports, port_of_7
         assert names_in(ours("COMMAND DOCS")) - command_names <= names_in(theirs("COMMAND DOCS"))
         ours_info, theirs_info = [{name for name, _ in text_shape(each("INFO"), ":")} for each in (ours, theirs)]
         assert all(name.startswith("paxoskv_") for name in ours_info - theirs_info - {"db0"})
+
+
+@pytest.mark.parametrize("redis_cluster", ["gateway"], indirect=True)
+def test_a_gateway_answers_as_a_standalone_redis(ports, port_of_7_0):
+    commands = [f"CLUSTER {name}" + " k" * (name == "keyslot") for name in TABLE["cluster"].subcommands]
+    commands += ["READONLY", "READWRITE", "ROLE", "INFO cluster", "QUIT", ""]
+    answers = []
+    for port in (ports[0], port_of_7_0):
+        with socket.create_connection(("127.0.0.1", port), timeout=30) as line, line.makefile("rb") as replies:
+            line.sendall("\r\n".join(commands).encode())
+            answers.append(replies.readlines())
+        with raw_client(port=port) as client:
+            assert client("HELLO 3")[b"mode"] == b"standalone"
+            assert b"redis_mode:standalone" in client("INFO server")
+    assert answers[0] == answers[1]
 
 
 @pytest.fixture
@@ -67,6 +84,7 @@ def real_cluster_port(port_of_7_0, tmp_path):
             process.terminate()
 
 
+@pytest.mark.parametrize("redis_cluster", ["paxos", "raft"], indirect=True)
 def test_cluster_replies_have_the_fields_of_redis(ports, real_cluster_port):
     with raw_client(port=ports[0]) as ours, raw_client(port=real_cluster_port) as theirs:
         theirs("CLUSTER ADDSLOTSRANGE 0 16383")

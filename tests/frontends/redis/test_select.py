@@ -11,7 +11,7 @@ from paxoskv.frontends.redis.commands import TABLE
 REFUSED = b"-ERR no database is selected"
 WITHOUT_DATA = {
     *("ping", "echo", "select", "readonly", "auth", "hello", "client", "reset", "quit", "time", "command", "config"),
-    *("info", "multi", "exec", "discard", "unwatch", "cluster", "readwrite", "script", "function"),
+    *("info", "multi", "exec", "discard", "unwatch", "cluster", "readwrite", "script", "function", "role"),
 }
 
 

@@ -1,10 +1,13 @@
-"""The commands with which Redis Cluster clients discover nodes. No reply is ever MOVED or ASK."""
+"""The commands with which Redis Cluster clients discover nodes. No reply is ever MOVED or ASK.
+
+A gateway refuses them all, as a standalone Redis does. Some clients, such as rueidis and StackExchange.Redis, take any
+other answer for a cluster, and then refuse to send a command whose keys are in different slots.
+"""
 
 from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core.address import Address
-from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.frontends.host import Topology
@@ -14,6 +17,8 @@ from paxoskv.frontends.redis.session import Session
 from paxoskv.frontends.redis.topology import assign_primaries
 
 _WILDCARD_HOSTS: Final = ("0.0.0.0", "::")
+_STANDALONE: Final = "ERR This instance has cluster support disabled"
+"""Clients match this text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,15 +35,17 @@ def _name(node: int) -> bytes:
     return b"%040x" % node
 
 
-def _map_of(topology: Topology) -> ClusterMap:
-    if topology.map is None:
-        raise CommandError("ERR This instance has cluster support disabled, because it listens on a Unix socket")
-    return topology.map
+def _require_topology(session: Session) -> Topology:
+    """Raises CommandError on a gateway."""
+    topology = session.host.topology()
+    if topology is None:
+        raise CommandError(_STANDALONE)
+    return topology
 
 
 def _primaries(session: Session) -> list[_Primary]:
-    topology = session.host.topology()
-    cluster_map = _map_of(topology)
+    topology = _require_topology(session)
+    cluster_map = topology.map
     members = {member.id for member in cluster_map.members if member.client}
     slots = assign_primaries(cluster_map, members.intersection(topology.reachable) or members)
     primaries: list[_Primary] = []
@@ -51,17 +58,18 @@ def _primaries(session: Session) -> list[_Primary]:
     return primaries
 
 
-container("cluster", "cluster", "3.0.0", "Describes the cluster to Redis Cluster clients.")
+container("cluster", "cluster", "3.0.0", "Describes the cluster to Redis Cluster clients.", check=_require_topology)
 
 
 @command("cluster|keyslot", 3, "stale", NO_KEY, "cluster", "3.0.0", "Returns the hash slot of a key.", "key:string")
 def keyslot(session: Session, arguments: Arguments) -> bytes:
+    _require_topology(session)
     return replies.integer(key_slot(arguments[0]))
 
 
 @command("cluster|myid", 2, "stale", NO_KEY, "cluster", "3.0.0", "Returns this node's id.")
 def myid(session: Session, arguments: Arguments) -> bytes:
-    return replies.bulk(_name(session.host.topology().own_id))
+    return replies.bulk(_name(_require_topology(session).own_id))
 
 
 @command("cluster|slots", 2, "stale", NO_KEY, "cluster", "3.0.0", "Returns the primary of each slot range.")
@@ -101,19 +109,19 @@ def _fields(fields: dict[bytes, bytes], protocol: int) -> bytes:
 
 @command("cluster|nodes", 2, "stale", NO_KEY, "cluster", "3.0.0", "Lists the primaries and their slots as text.")
 def nodes(session: Session, arguments: Arguments) -> bytes:
-    text, topology = "", session.host.topology()
+    text, topology = "", _require_topology(session)
     for primary in _primaries(session):
         flags = "myself,master" if primary.node == topology.own_id else "master"
         slots = " ".join([f"{first}-{last}" for first, last in primary.slots])
         text += f"{_name(primary.node).decode()} {primary.host}:{primary.port}@0 {flags} - 0 0 "
-        text += f"{_map_of(topology).epoch} connected {slots}\n"
+        text += f"{topology.map.epoch} connected {slots}\n"
     return replies.verbatim(text, session.protocol)
 
 
 @command("cluster|info", 2, "stale", NO_KEY, "cluster", "3.0.0", "Returns the state of the cluster.")
 def info(session: Session, arguments: Arguments) -> bytes:
-    topology = session.host.topology()
-    cluster_map, reachable = _map_of(topology), topology.reachable
+    topology = _require_topology(session)
+    cluster_map, reachable = topology.map, topology.reachable
     available = 0
     for each, end in cluster_map.in_force().spans():
         if is_majority(each.old, reachable) and is_majority(each.new, reachable):
@@ -136,4 +144,5 @@ def info(session: Session, arguments: Arguments) -> bytes:
 @command("readonly", 1, "loading stale fast", NO_KEY, "cluster", "3.0.0", "Has no effect: every node serves reads.")
 @command("readwrite", 1, "loading stale fast", NO_KEY, "cluster", "3.0.0", "Has no effect: every node serves writes.")
 def read_mode(session: Session, arguments: Arguments) -> bytes:
+    _require_topology(session)
     return replies.OK

@@ -1,4 +1,4 @@
-"""Server introspection commands: TIME, COMMAND, CONFIG and INFO."""
+"""Server introspection commands: TIME, COMMAND, CONFIG, INFO and ROLE."""
 
 import os
 import platform
@@ -392,3 +392,8 @@ def info(session: Session, arguments: Arguments) -> bytes:
             lines = "".join(f"{field_name}:{value}\r\n" for field_name, value in fields(session).items())
             parts.append(f"# {name}\r\n{lines}")
     return replies.verbatim("\r\n".join(parts), session.protocol)
+
+
+@command("role", 1, "noscript loading stale fast", NO_KEY, "server", "2.8.12", "Reports a primary without replicas.")
+def role(session: Session, arguments: Arguments) -> bytes:
+    return replies.array([replies.bulk(b"master"), replies.ZERO, replies.EMPTY_ARRAY])

@@ -202,10 +202,10 @@ class Command:
             "read": "readonly" in flags and not self.has_movable_keys,
             "write": "write" in flags,
             "string": self.group == "string",
-            "admin": "admin" in flags,
+            "admin": "admin" in flags or self.name == "role",
             "fast": "fast" in flags,
             "slow": "fast" not in flags,
-            "dangerous": "admin" in flags or self.name in ("flushall", "flushdb", "info", "keys"),
+            "dangerous": "admin" in flags or self.name in ("flushall", "flushdb", "info", "keys", "role"),
             "scripting": self.group == "scripting" and self.name not in ("script", "function"),
             "transaction": self.group == "transactions",
             "connection": (self.group == "connection" or parent in ("command", "readonly", "readwrite"))
@@ -244,14 +244,24 @@ def command(
 
 
 def container(
-    name: str, group: str, since: str, summary: str, help_since: str = "5.0.0", default: Handler | None = None
+    name: str,
+    group: str,
+    since: str,
+    summary: str,
+    help_since: str = "5.0.0",
+    default: Handler | None = None,
+    check: Callable[[Session], object] = bool,
 ) -> None:
-    """Register a command with subcommands, and its HELP. `default` handles a call without a subcommand."""
+    """Register a command with subcommands, and its HELP.
+
+    `default` handles a call without a subcommand. `check` raises CommandError if the host does not offer the command.
+    """
 
     def require_subcommand(session: Session, arguments: Arguments) -> bytes:
         raise CommandError(arity_error(name))
 
     def help_(session: Session, arguments: Arguments) -> bytes:
+        check(session)
         lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
         subcommands = TABLE[name].subcommands
         for each, found in [*[*subcommands.items()][1:], ("help", subcommands["help"])]:
