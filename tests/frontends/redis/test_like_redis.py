@@ -337,9 +337,11 @@ def specification(answer: list[Any]) -> dict[str, Any]:
 
 
 def arguments_of(documentation: dict[str, Any]) -> list[Any]:
-    """Return the documented arguments without group names, which differ from Redis'."""
+    """Return the documented arguments without group names, which differ from Redis', and without the later IFEQ."""
     found = []
     for argument in map(pairs, documentation.get("arguments", [])):
+        if argument.get("token") == "IFEQ":
+            continue
         is_group = argument["type"] in ("oneof", "block")
         found.append(
             (
@@ -353,7 +355,7 @@ def arguments_of(documentation: dict[str, Any]) -> list[Any]:
     return found
 
 
-OURS = {"client|order", "cas", "getv", "setv", "delv", "client|setinfo", "client|no-touch"}
+OURS = {"client|order", "cas", "getv", "setv", "delv", "client|setinfo", "client|no-touch", "delifeq", "delex"}
 
 
 def test_commands_are_described_as_redis_describes_them(both: tuple[RawConnection, RawConnection]) -> None:

@@ -55,6 +55,7 @@ FETCH = "A transaction fetches every value that it may use."
 SEVERAL_KEYS = {
     Mutant("failed_set_replaces", FETCH, READS, " and len(step) == 3", ""): "MULTI;SET k 1 EX 0;EXPIRE k 99;GET o;EXEC",
     Mutant("failed_mset_replaces", FETCH, READS, " and len(step) % 2", ""): "MULTI;MSET k 1 o;EXPIRE k 99;EXEC",
+    Mutant("compared_value_not_fetched", FETCH, READS, "_USES_VALUE", '{b"GET"}'): "MULTI;SET k 1 IFEQ '';GET o;EXEC",
     Mutant(
         "undeclared_key_allowed",
         FETCH,

@@ -75,7 +75,14 @@ def test_every_key_command_needs_its_rights(address, root):
     assert not not_refused(address, root, "AUTH reader pw", writes, "-NOPERM")
     assert root.get("k") == b"7"
     blind = {"set", "setex", "psetex", "mset", "del", "unlink", "expire", "pexpire", "expireat", "pexpireat"}
-    assert not_refused(address, root, "AUTH writer pw", keyed, "-NOPERM") == blind
+    assert not_refused(address, root, "AUTH writer pw", keyed, "-NOPERM") == blind | {"delex"}
+
+
+@pytest.mark.parametrize("value", ["7", "8", '""'])
+def test_a_comparison_needs_the_read_right(address, root, value):
+    commands = [f"SET k 1 IFEQ {value}", f"DELEX k IFEQ {value}", f"DELIFEQ k {value}"]
+    assert send(address, "AUTH writer pw", *commands) == ["+OK", *["-NOPERM"] * 3]
+    assert root.get("k") == b"7"
 
 
 def test_server_commands_need_the_admin_right(address, root):

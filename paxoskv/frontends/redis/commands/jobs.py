@@ -18,6 +18,8 @@ _IGNORES_VALUES: Final = frozenset(
     ("set", "setex", "psetex", "setnx", "mset", "msetnx", "del", "unlink", "exists", "touch", "type", "ttl", "pttl",
      "expiretime", "pexpiretime")
 )  # fmt: skip
+_USES_VALUE: Final = frozenset((b"GET", b"IFEQ"))
+"""With one of these options, SET returns or compares the stored value."""
 
 
 def size_of(words: list[bytes]) -> int:
@@ -106,7 +108,8 @@ def _keys_to_read(steps: list[ProgramStep]) -> list[bytes]:
         elif isinstance(step, list):
             spec = find(step)
             name, keys = spec.name, spec.keys(step[spec.words :])
-            if name not in _IGNORES_VALUES or (name == "set" and b"GET" in [word.upper() for word in step[3:]]):
+            set_uses_value = name == "set" and any([word.upper() in _USES_VALUE for word in step[3:]])
+            if name not in _IGNORES_VALUES or set_uses_value:
                 used = keys[:1] if spec.has_destination else keys
             # Only forms that cannot fail count: a transaction continues after an error.
             elif (name == "set" and len(step) == 3) or (name == "mset" and len(step) % 2) or name in ("del", "unlink"):

@@ -68,6 +68,8 @@ _KEY_FLAGS: Final = {
     "del": _DELETES,
     "unlink": _DELETES,
     "delv": _DELETES,
+    "delex": ("RW", "delete", "variable_flags"),
+    "delifeq": _DELETES,
     "watch": _READS_METADATA,
     "exists": _READS_METADATA,
     "touch": _READS_METADATA,

@@ -1,10 +1,11 @@
-"""String commands: GET, SET and their variants."""
+"""String commands: GET, SET and their variants, and deletion by value."""
 
 from typing import Final
 
 from paxoskv.core.operations import (
     APPEND,
     CONDITION_FAILED,
+    DELETE,
     EXISTS,
     GET,
     HAS_EXPIRY,
@@ -17,6 +18,7 @@ from paxoskv.core.operations import (
     SWAP,
     TAKE,
     VALUE_TOO_LARGE,
+    Condition,
     Operation,
     expiring_operation,
     range_argument,
@@ -57,6 +59,8 @@ from paxoskv.frontends.redis.session import Session
 
 _EXPIRATION: Final = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
 _SET_CONDITIONS: Final = {b"NX": 0, b"XX": EXISTS}
+_OTHER_COMPARISONS: Final = (b"IFNE", b"IFDEQ", b"IFDNE")
+"""Redis 8.4 has these besides IFEQ. The engines evaluate none of them."""
 
 
 def value_reply(result: Result, protocol: int) -> bytes:
@@ -86,6 +90,11 @@ def _set_flag(result: Result, protocol: int) -> bytes:
     return replies.ONE if result.status == OK else replies.ZERO
 
 
+def _refuse_other_comparison(option: bytes) -> None:
+    if option in _OTHER_COMPARISONS:
+        raise CommandError(f"ERR {option.decode()} is not supported: compare with IFEQ, or use WATCH or a script")
+
+
 @command("get", 2, "readonly fast", ONE_KEY, "string", "1.0.0", "Returns the string value of a key.", "key")
 def get(session: Session, arguments: Arguments) -> SingleCall:
     return SingleCall(Operation(GET, arguments[0]), value_reply)
@@ -99,13 +108,13 @@ def get(session: Session, arguments: Arguments) -> SingleCall:
     "string",
     "1.0.0",
     "Sets the string value of a key.",
-    f"key value [NX|XX] [GET] [{_EXPIRATION}|KEEPTTL]",
+    f"key value [NX|XX|IFEQ ifeq-value] [GET] [{_EXPIRATION}|KEEPTTL]",
 )
 def set_(session: Session, arguments: Arguments) -> SingleCall:
     if len(arguments) == 2:
         return SingleCall(Operation(PUT, arguments[0], arguments[1]), ok_reply)
     key, value, *options = arguments
-    condition: int | None = None
+    condition: Condition = None
     returns = False
     expiry: int | None = None
     lifetime: tuple[bytes, bytes] | None = None
@@ -114,6 +123,9 @@ def set_(session: Session, arguments: Arguments) -> SingleCall:
         option = options[at].upper()
         if option in _SET_CONDITIONS and condition in (None, _SET_CONDITIONS[option]):
             condition = _SET_CONDITIONS[option]
+        elif option == b"IFEQ" and condition is None and at + 1 < len(options):
+            at += 1
+            condition = options[at]
         elif option == b"GET":
             returns = True
         elif option == KEEPTTL and lifetime is None:
@@ -126,6 +138,7 @@ def set_(session: Session, arguments: Arguments) -> SingleCall:
             lifetime = found
             at += 1
         else:
+            _refuse_other_comparison(option)
             raise CommandError(SYNTAX_ERROR)
         at += 1
     lifetime_ms: int | None = None
@@ -182,6 +195,33 @@ def getset(session: Session, arguments: Arguments) -> SingleCall:
 @command("getdel", 2, "write fast", ONE_KEY, "string", "6.2.0", "Returns the value of a key and deletes it.", "key")
 def getdel(session: Session, arguments: Arguments) -> SingleCall:
     return SingleCall(Operation(TAKE, arguments[0]), value_reply)
+
+
+@command("delifeq", 3, "write fast", ONE_KEY, "string", "9.0.0", "Deletes a key if it holds this value.", "key value")
+def delifeq(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(DELETE, arguments[0], condition=arguments[1]), _set_flag)
+
+
+@command(
+    "delex",
+    -2,
+    "write fast",
+    ONE_KEY,
+    "string",
+    "8.4.0",
+    "Deletes a key, optionally only if it holds this value.",
+    "key [IFEQ ifeq-value]",
+)
+def delex(session: Session, arguments: Arguments) -> SingleCall:
+    if len(arguments) == 1:
+        return SingleCall(Operation(DELETE, arguments[0]), _set_flag)
+    if len(arguments) != 3:
+        raise CommandError(arity_error("delex"))
+    key, option, value = arguments
+    if option.upper() != b"IFEQ":
+        _refuse_other_comparison(option.upper())
+        raise CommandError("ERR Invalid condition. Use IFEQ")
+    return delifeq(session, [key, value])
 
 
 @command(
