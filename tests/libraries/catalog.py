@@ -92,6 +92,11 @@ def read_table() -> list[Row]:
     return rows
 
 
+def read_tested_settings() -> dict[str, str]:
+    """Return the settings of each client whose row in the guide's table of settings says that it is tested."""
+    return dict(re.findall(r"^\| (\S+) \| `([^`]+)`.*\| Yes \|$", read_page(GUIDE), re.M))
+
+
 def list_scenarios() -> list[Scenario]:
     return [
         Scenario(language, kind, name)

@@ -64,6 +64,16 @@ def install_python_packages(folder):
     check(folder / "bin" / "python", "-m", "pip", "install", "--no-deps", "--no-compile", "--requirement", REQUIREMENTS)
 
 
+def prepare_node_packages():
+    """Return the folder that has the Node.js libraries."""
+    return cached(CACHE, "node", NPM_LOCK.read_text(), install_node_packages)
+
+
+@pytest.fixture
+def node_folder():
+    return prepare_node_packages()
+
+
 @pytest.fixture(scope="session")
 def run_scenario(tmp_path_factory):
     """Return a function that runs a scenario against a port. It installs a language's libraries at their first use."""
@@ -73,7 +83,7 @@ def run_scenario(tmp_path_factory):
     def prepare(language):
         program = PROGRAMS[language]
         if language == "Node.js":
-            installed = cached(CACHE, "node", NPM_LOCK.read_text(), install_node_packages)
+            installed = prepare_node_packages()
             # Node.js looks for packages beside the program.
             for name in ("node_modules", "package.json"):
                 (folder / name).symlink_to(installed / name)

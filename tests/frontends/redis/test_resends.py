@@ -20,18 +20,9 @@ from paxoskv.core.address import Address
 from paxoskv.core.results import Result
 from paxoskv.frontends.redis.commands.table import failure
 
-RESENT = {
-    "CLUSTERDOWN": "go-redis, and the cluster clients of most libraries",
-    "TRYAGAIN": "go-redis, and the cluster clients of most libraries",
-    "MOVED": "every cluster client, and StackExchange.Redis",
-    "ASK": "every cluster client, and StackExchange.Redis",
-    "LOADING": "go-redis, redis-py, coredis, rueidis, Predis",
-    "READONLY": "go-redis, also in the middle of a message; redis-rb",
-    "MASTERDOWN": "go-redis, and the cluster clients of redis-py and valkey-glide",
-    "NOREPLICAS": "go-redis",
-    "REDIRECT": "rueidis",
-}
-"""The words after which libraries resend, according to their source."""
+RESENT = {"CLUSTERDOWN", "TRYAGAIN", "LOADING", "READONLY", "MASTERDOWN", "NOREPLICAS", "MOVED", "ASK", "REDIRECT"}
+"""The words after which some library of the guide resends. go-redis resends a pipeline after each of the first six, and
+finds READONLY in the middle of a message too. The last three are redirections."""
 OURS = {
     *("ERR", "UNKNOWN", "UNAVAILABLE", "OVERLOADED", "NOPERM", "DENIED", "NOPROTO", "EXECABORT"),
     # Libraries then send the script's source. That repeats only the EVALSHA, which has not run.
@@ -57,7 +48,7 @@ def test_no_error_has_a_word_after_which_libraries_resend():
     statuses = {each.status for each in vars(errors).values() if isinstance(getattr(each, "status", None), int)}
     replies = [failure(Result(status, b"the reason", 0)) for status in statuses]
     texts = texts_in_source() + [reply.decode() for reply in replies if reply is not None]
-    assert [text for text in texts if RESENT.keys() & re.findall(r"[A-Z]+", text)] == []
+    assert [text for text in texts if RESENT.intersection(re.findall(r"[A-Z]+", text))] == []
     prefixes = {found[1] for text in texts if (found := re.match(r"-?([A-Z]{3,}) (?:[A-Za-z']|$)", text))}
     assert prefixes - {"JSON", "SCAN"} == OURS
     section = read_page("docs/reference/redis.md").partition("\n## Errors\n")[2].partition("\n#")[0]

@@ -221,7 +221,7 @@ def delex(session: Session, arguments: Arguments) -> SingleCall:
     if option.upper() != b"IFEQ":
         _refuse_other_comparison(option.upper())
         raise CommandError("ERR Invalid condition. Use IFEQ")
-    return delifeq(session, [key, value])
+    return SingleCall(Operation(DELETE, key, condition=value), _set_flag)
 
 
 @command(
