@@ -76,6 +76,6 @@ def test_a_continued_node_starts_no_abandoned_write(tmp_path, secure):
                 full.sendall(LARGE * 1000)
             full.close()
         assert ask(idle, b"INCR fresh\r\n") == b":2\r\n"
-        assert waiting.recv(4096).startswith(b"-OVERLOADED")
+        assert waiting.recv(4096).startswith(b"-UNAVAILABLE")
         eventually(lambda: ask(idle, b"CLIENT LIST\r\n").count(b" addr=") == 2)
         assert ask(idle, b"INCR old\r\n") == b":1\r\n"

@@ -30,7 +30,7 @@ class Validator:
 
     def check_operation(self, operation: Operation) -> None:
         if self._host.stopping:
-            raise CommandError(f"OVERLOADED the {self._host.resources.name} is stopping; use another one")
+            raise CommandError(f"UNAVAILABLE the {self._host.resources.name} is stopping; use another one")
         if operation.kind != SETRANGE:
             self._check_value(operation.argument)
         self._check_value(operation.condition)

@@ -562,7 +562,7 @@ def failing(status: int, key: bytes) -> Judge:
     [
         (errors.Unavailable.status, b"SET bad 1", b"UNAVAILABLE"),
         (errors.Overloaded.status, b"INCR bad", b"OVERLOADED"),
-        (errors.ShuttingDown.status, b"GET bad", b"OVERLOADED"),
+        (errors.ShuttingDown.status, b"GET bad", b"UNAVAILABLE"),
         (errors.OutcomeUnknown.status, b"INCR bad", b"UNKNOWN"),
         (errors.Unavailable.status, b"MGET a bad", b"UNAVAILABLE"),
         (errors.Unavailable.status, b"EXISTS a bad", b"UNAVAILABLE"),
@@ -929,11 +929,11 @@ async def test_the_fair_queue_advances_without_results(server: Server) -> None:
     assert [int(operation.key.partition(b"/")[0]) for operation in server.host.held[::100]] == list(range(20))
 
 
-async def test_queued_commands_get_overloaded_at_shutdown(server: Server) -> None:
+async def test_queued_commands_get_unavailable_at_shutdown(server: Server) -> None:
     readers = await send_pipelines(server, 8)
     server.host.stopping = True
     server.connections[-1].leave()
-    assert (await readers[-1].read()).count(b"-OVERLOADED") == 100
+    assert (await readers[-1].read()).count(b"-UNAVAILABLE") == 100
 
 
 def resp(*words: bytes) -> bytes:

@@ -30,7 +30,7 @@ def test_scripts_and_transactions_that_wait_for_the_worker_are_refused_without_e
         await clients[2]("MULTI", "INCR k")
         clients[2].send("EXEC")
         for reply in await stop_node(stage, *clients):
-            assert reply.startswith("-OVERLOADED the node is stopping")
+            assert reply.startswith("-UNAVAILABLE the node is stopping")
         assert await observer("GET k") == [None]
 
     run_with_clients(script, mode, via=(2, 1, 1, 1))
@@ -42,7 +42,7 @@ def test_a_command_of_many_steps_is_answered(mode):
         node = stage.cluster.servers[0].node
         assert await stage.world.wait_until(node.driver.operations_in_flight, 1, poll_s=0.0001)
         stage.cluster.servers[0].request_stop()
-        assert (await client.read()).startswith(("-OVERLOADED", "-UNKNOWN"))
+        assert (await client.read()).startswith(("-UNAVAILABLE", "-UNKNOWN"))
         assert await client.read() == "+PONG"
 
     run_with_clients(script, mode, via=(1,))
@@ -56,6 +56,6 @@ def test_without_a_quorum_each_reply_says_whether_the_command_may_have_run(mode)
             await asyncio.sleep(0.05)
             stage.cluster.servers[0].request_stop()
             assert (await client.read()).startswith("-UNKNOWN")
-            assert (await client.read()).startswith("-OVERLOADED")
+            assert (await client.read()).startswith("-UNAVAILABLE")
 
     run_with_clients(script, mode, via=(1,))

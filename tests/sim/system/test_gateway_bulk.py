@@ -51,7 +51,7 @@ def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
         redis.send(*["INCRBYFLOAT n 1"] * 200)
         await asyncio.sleep(0.1)
         gateway.request_stop()
-        done = [reply for reply in await redis.read_many(200) if not reply.startswith("-OVERLOADED")]
+        done = [reply for reply in await redis.read_many(200) if not reply.startswith("-UNAVAILABLE")]
         assert done[-1] == str(len(done)) == (await kv.get("n")).value.decode()
 
     run(script)
@@ -71,7 +71,7 @@ def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout():
         await asyncio.sleep(0.005)
         gateway.loop.pause(10)
         first, *others = await redis.read_many(5)
-        assert (first, {reply.split()[0] for reply in others}) == ("1", {"-OVERLOADED"})
+        assert (first, {reply.split()[0] for reply in others}) == ("1", {"-UNAVAILABLE"})
         assert (await kv.get("n")).value == b"1"
 
     run(script)

@@ -132,7 +132,7 @@ def test_a_gateway_refuses_writes_that_have_outlived_their_timeout_in_its_pause(
         redis = await Redis.open(gateway.redis_address)
         gateway.loop.pause(3.5)
         await write_each("old")
-        assert str(await redis.call("INCR n")).startswith("-OVERLOADED")
+        assert str(await redis.call("INCR n")).startswith("-UNAVAILABLE")
         assert await written("old") == []
         await write_each("fresh")
         assert await written("fresh") == list(WRITES)

@@ -88,7 +88,7 @@ def test_writes_that_outlive_their_timeout_in_a_pause_are_refused_and_fresh_ones
         await write_each(stage, "fresh", idle)
         assert await written(kv, "old") == []
         assert all(REFUSED in line.received for line in used + unaccepted)
-        assert unaccepted[0].received.startswith(b"-OVERLOADED")
+        assert unaccepted[0].received.startswith(b"-UNAVAILABLE")
         assert await written(kv, "fresh") == KINDS
         await write_each(stage, "again", used)
         assert await written(kv, "again") == KINDS

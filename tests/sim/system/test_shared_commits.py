@@ -248,7 +248,7 @@ def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run():
         with stage.paused(1):
             redis.send(*["INCR k", "GET k"] * 6)
             await asyncio.sleep(4)
-        assert [each and each.split()[0] for each in await redis.read_many(12)] == ["-OVERLOADED", None] * 6
+        assert [each and each.split()[0] for each in await redis.read_many(12)] == ["-UNAVAILABLE", None] * 6
 
     run(script)
 

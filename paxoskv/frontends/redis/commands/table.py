@@ -13,7 +13,6 @@ from paxoskv.frontends.redis.atomic.job import Job
 from paxoskv.frontends.redis.backlog import NOT_ARRIVED, Arrival
 from paxoskv.frontends.redis.session import Session
 from paxoskv.transactions.results import KEY_BUSY
-from paxoskv.wire.net.pauses import ABANDONED
 
 Arguments = list[bytes]
 """A command's arguments, without its name."""
@@ -367,12 +366,13 @@ def check_flush_mode(arguments: Arguments, error_text: str) -> None:
 
 _CODES: Final = {
     errors.Overloaded.status: "OVERLOADED",
-    errors.ShuttingDown.status: "OVERLOADED",
     errors.Unavailable.status: "UNAVAILABLE",
+    errors.ShuttingDown.status: "UNAVAILABLE",
     errors.OutcomeUnknown.status: "UNKNOWN",
     errors.AuthenticationFailed.status: "NOAUTH",
     errors.PermissionDenied.status: "NOPERM",
 }
+"""After Redis' own codes for the first three, libraries resend a whole pipeline, whose other commands may have run."""
 
 
 def failure(result: Result) -> bytes | None:
@@ -381,8 +381,8 @@ def failure(result: Result) -> bytes | None:
         return None
     if result.status == errors.ValueUnavailable.status:  # Only a gateway resends writes, and so can lose a result.
         return replies.error("UNKNOWN the command took effect once, but a node failed and its reply was not kept")
-    # These two have the status of a missing quorum, but only one key is affected.
-    code = "OVERLOADED" if result is KEY_BUSY or result is ABANDONED else _CODES.get(result.status, "ERR")
+    # A busy key has the status of a missing quorum, but the cluster is available.
+    code = "OVERLOADED" if result is KEY_BUSY else _CODES.get(result.status, "ERR")
     return replies.error(f"{code} {_reason(result)}")
 
 
