@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+from unittest import mock
 
 import pytest
 from harness.rules import Rules
@@ -51,7 +52,8 @@ class Spy:
 
         def read(operations, session, is_counted=True):
             if is_counted or not isinstance(operations[0], StampedGet):
-                return submit(operations, session, is_counted)
+                submit(operations, session, is_counted)
+                return
             spy.passes.append(letters([each.key for each in operations]))
             for each in operations:
                 spy._send(f"{each.key.decode()}{len(spy.passes)}", functools.partial(submit, [each], session, False))
@@ -63,9 +65,10 @@ class Spy:
         def commit_request(operation, *arguments, **options):
             send = functools.partial(submit_transaction, operation, *arguments, **options)
             if options.get("is_counted", True):  # Another client's.
-                return send()
-            request = decode_request(operation.argument)
-            commit(request.keys(), request.checks, send)
+                send()
+            else:
+                request = decode_request(operation.argument)
+                commit(request.keys(), request.checks, send)
 
         def commit_program(transaction, *arguments):
             commit(transaction.keys, transaction.checks, functools.partial(begin, transaction, *arguments))
@@ -179,6 +182,20 @@ def test_a_batch_whose_writes_have_no_effect_also_sees_one_state(mode, host):
         await change(kv, a=0, b=0)()
         replies = await spy.pipeline(*["SET a 9 NX GET", "SET b 9 NX GET"] * 8, b1=change(kv, a=1, b=1))
         assert replies == ["1"] * 16
+
+    run(script, mode)
+
+
+@rules.catches("G5", "a batch is refused whole", BATCH + "commit", "error.status in _CALLERS_FAULT", "False", *NODE)
+@MODES
+@HOSTS
+def test_a_batch_that_exceeds_a_limit_is_split(mode, host):
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        await kv.put_many(dict.fromkeys("abcd", "x" * 40))
+        with mock.patch("paxoskv.frontends.redis.atomic.requests._READ_BYTES_MAX", 100):
+            replies = await redis.pipeline("GET a", "GET b", "GET c", "MGET a b c", "GET d")
+        assert codes(replies) == [*["x" * 40] * 3, "-ERR", "x" * 40]
 
     run(script, mode)
 

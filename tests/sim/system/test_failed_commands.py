@@ -14,7 +14,7 @@ from sim.system.gateways import INCR, Redis, codes, connect, start_front_end
 from sim.system.scripted import run
 from sim.system.test_batches import GATEWAY, HOSTS, MODES, NODE, SETS, _whole_batches  # noqa: F401
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
-from sim.system.test_outages import SLOWEST_S, key_in
+from sim.system.test_outages import SLOWEST_S, has_quorum, key_in, send_steadily
 
 PIPELINE = "frontends.redis.pipeline:Pipeline."
 BATCH = "frontends.redis.atomic.batch:Batch."
@@ -78,6 +78,14 @@ def test_a_commands_own_error_refuses_nothing_and_neither_does_a_failure_on_an_u
     run(script, mode)
 
 
+@rules.catches(
+    "G6",
+    "a refusal is a failure",
+    PIPELINE + "_try_refuse",
+    "call.reply = failure(error)",
+    "call.reply = failure(error); self.stalls.refuse_writes()",
+    "node",
+)
 @HOSTS
 def test_one_failure_does_not_refuse_writes_for_as_long_as_the_connection_has_a_queue(host):
     """Each of 300 callers sends its next command when it has a reply."""
@@ -116,9 +124,9 @@ def test_all_writes_of_a_batch_in_doubt_are_in_doubt_and_its_reads_fail_definite
         front.submit_transaction = lambda each, *more, **options: (Doubter(each), submit(each, *more, **options))
         front.begin = lambda each, *more: (Doubter(each.operation), begin(each, *more))
         for count, write in enumerate(("INCR a", f"EVAL {INCR} 1 a"), 1):
-            replies = await redis.pipeline("GET b", write, "GET a", *SETS, "SETV later 1 0")
-            assert codes(replies[:-1]) == ["-UNAVAILABLE", "-UNKNOWN", "-UNAVAILABLE", *["-UNKNOWN"] * len(SETS)]
-            assert "not sent" in replies[-1]
+            *replies, later, read = await redis.pipeline("GET b", write, "GET a", *SETS, "SETV later 1 0", "GET b")
+            assert codes(replies) == ["-UNAVAILABLE", "-UNKNOWN", "-UNAVAILABLE", *["-UNKNOWN"] * len(SETS)]
+            assert ("not sent" in later, read) == (True, None)
             assert [int((await kv.get("a")).value), (await kv.get("later")).value] == [count, None]
 
     run(script, mode)
@@ -147,8 +155,32 @@ def test_the_reads_of_healthy_shards_run_before_and_behind_a_command_on_a_lost_s
             began = stage.now
             replies = await redis.pipeline(*reads, lost, *writes, *reads * 14)
             assert stage.now - began < SLOWEST_S
-        assert replies[:20] + replies[29:] == [None] * 300
-        assert set(codes(replies[20:29])) == {"-UNAVAILABLE"}
+        failed = set(codes(replies[20:29]))
+        assert failed in ({"-UNAVAILABLE"}, {"-UNKNOWN"})
+        # The reads of a batch in doubt cannot run again, because they might see its later writes.
+        assert set(replies[256:] if "-UNKNOWN" in failed else replies[:20] + replies[29:]) == {None}
+
+    run(script, nodes=5, replicas=3)
+
+
+@HOSTS
+@pytest.mark.parametrize("fault", ["paused", "killed"])
+def test_a_shared_connection_waits_no_longer_than_a_timeout_for_a_lost_shard(host, fault):
+    """Batches have keys of all shards. A write that has failed definitely never runs."""
+
+    def commands_of(number):
+        return [f"GET k{number % 50}" if number % 5 else f"APPEND k{number % 45} <{number}>"]
+
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        with getattr(stage, fault)(4, 5):
+            replies = await (await send_steadily(stage, redis, 50, 9, commands_of))
+        print("WAIT", max(wait for _, wait in replies), __import__("collections").Counter([(n % 5 == 0, has_quorum(stage, commands_of(n)[0].split()[1], (4,5)), r[:70] if r[0] == "-" else "") for n, (r, _) in enumerate(replies)]))
+        assert max(wait for _, wait in replies) < SLOWEST_S
+        await asyncio.sleep(3)
+        stored = "".join(filter(None, await redis.call("MGET " + " ".join([f"k{each}" for each in range(45)]))))
+        for number, (reply, _) in list(enumerate(replies))[::5]:
+            assert reply.startswith("-UNKNOWN") or (f"<{number}>" in stored) == reply.isdigit(), (number, reply)
 
     run(script, nodes=5, replicas=3)
 

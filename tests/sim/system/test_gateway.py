@@ -7,7 +7,6 @@ import json
 import pytest
 from harness.rules import Rules
 
-from paxoskv.core.address import Address
 from paxoskv.core.errors import OutcomeUnknown
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
 from paxoskv.core.results import Result
@@ -277,7 +276,6 @@ FAILING_PIPELINES = [
 
 @rules.catches("G1", "signs are mixed", RUNS + "summable_amounts", "amount * total < 0", "False", "paxos")
 @rules.catches("G1", "a sum overflows", BATCH + "_commit_sum", "result.status == INTEGER_OVERFLOW", "False", "paxos")
-@rules.catches("G1", "a run fails as a whole", BATCH + "commit", "error.status in _CALLERS_FAULT", "False", "paxos")
 @MODES
 def test_runs_and_sums_with_failing_members_get_the_replies_of_single_commands(mode):
     async def script(stage, kv):
@@ -398,9 +396,6 @@ EACH_PROGRAM = pytest.mark.parametrize(
 
 
 @rules.catches(
-    "G5", "unchecked", "gateway.programs:commit_program", "workspace.record_read(key, entry)", "pass", "paxos", "multi"
-)
-@rules.catches(
     "G5", "unchecked on one key", BATCH + "_commit_one_key", "states[key].version", "None", "paxos", "script"
 )
 @EACH_PROGRAM
@@ -417,12 +412,27 @@ def test_a_program_whose_key_changes_before_its_commit_is_evaluated_again(mode, 
     run(script, mode)
 
 
+@rules.catches("G5", "unchecked", "gateway.programs:commit_program", "workspace.record_read(key, entry)", "pass", "paxos")
+@MODES
+def test_a_program_is_also_evaluated_again_if_it_has_only_read_the_key_that_changes(mode):
+    async def script(stage, kv):
+        gateway, redis = await connect(stage)
+        with at_first_evaluation(lambda: gateway.loop.pause(0.9)) as evaluations:
+            reply = asyncio.create_task(redis.call("MULTI", "GET a", "INCR b", "EXEC"))
+            await stage.until(lambda: evaluations)
+            await kv.put("a", "new")
+            assert (await kv.get("b")).value is None
+            assert await reply == ["new", 1]
+
+    run(script, mode)
+
+
 @rules.catches(
     "G5",
     "a doubt counts as a conflict",
     "client.transactions.transact:Transact._finish",
-    "release_hold(hold)",
-    "return False",
+    "raise\n",
+    "return False\n",
     "paxos",
     "multi",
 )

@@ -60,7 +60,7 @@ def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
         gateway.request_stop()
         replies, done = codes(await redis.read_many(200)), int((await kv.get("n")).value)
         assert replies[: 2 * done : 2] == list(range(1, done + 1))
-        assert set(replies[2 * done :]) <= {"-OVERLOADED", "-UNAVAILABLE"}
+        assert set(replies[2 * done :]) == {"-UNAVAILABLE"}
         assert done < 100
 
     run(script)
@@ -72,11 +72,9 @@ def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
     PIPELINE + "_start_batch",
     "bool if stamp is None else",
     "bool if True else",
-    "KEY",
-    "-OVERLOADED",
-)
-@pytest.mark.parametrize(("order", "later"), [("FULL", "-UNAVAILABLE"), ("KEY", "-OVERLOADED")])
-def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout(order, later):
+    "FULL")
+@pytest.mark.parametrize("order", ["FULL", "KEY"])
+def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout(order):
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0.01)
         await redis.call(f"CLIENT ORDER {order}")
@@ -84,16 +82,18 @@ def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout(orde
             redis.send(*commands)
             await asyncio.sleep(0.003)
         gateway.loop.pause(10)
-        assert codes(await redis.read_many(5)) == [1, "-OVERLOADED", *[later] * 3]
+        assert codes(await redis.read_many(5)) == [1, *["-UNAVAILABLE"] * 4]
         assert (await kv.get("n")).value == b"1"
 
     run(script)
 
 
-@rules.catches("bulk", "no window", PIPELINE + "start_commands", "+= _size_of(command)", "+= 0")
-def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds():
+@rules.catches("bulk", "no window", PIPELINE + "start_commands", "+= _size_of(command)", "+= 0", "KEY")
+@pytest.mark.parametrize("order", ["FULL", "KEY"])
+def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds(order):
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0)
+        await redis.call(f"CLIENT ORDER {order}")
         network = stage.world.network
         stage.limit_bandwidth(10e6, gateway.host)
         lanes = network.lanes

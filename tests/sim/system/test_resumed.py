@@ -88,7 +88,7 @@ def test_writes_that_outlive_their_timeout_in_a_pause_are_refused_and_fresh_ones
         await write_each(stage, "fresh", idle)
         assert await written(kv, "old") == []
         assert all(REFUSED in line.received for line in used + unaccepted)
-        assert unaccepted[0].received.startswith(b"-OVERLOADED")
+        assert unaccepted[0].received.startswith(b"-UNAVAILABLE")
         assert await written(kv, "fresh") == KINDS
         await write_each(stage, "again", used)
         assert await written(kv, "again") == KINDS
@@ -129,7 +129,7 @@ def test_reads_and_a_last_write_from_the_end_of_a_long_pause_run(order, last):
             shared.send(b"INCR n\r\n")
             await write_each(stage, "late")
         assert await written(kv, "late") == list(WRITES)
-        assert [each.split()[0] for each in shared.received.splitlines()] == [b"+OK", b"-OVERLOADED", b"$-1", last]
+        assert [each.split()[0] for each in shared.received.splitlines()] == [b"+OK", b"-UNAVAILABLE", b"$-1", last]
 
     run(script)
 
@@ -264,6 +264,7 @@ def test_a_forwarded_write_does_not_reach_the_engine_of_a_resumed_node(mode):
             for line in lines:
                 line.write("hot")
             await asyncio.sleep(0.002)
+        await asyncio.sleep(0.02)  # A connection's next write would wait for those in flight.
         owner = forwarded[-1]
         with stage.paused(owner):
             await write_each(stage, "hot", lines)

@@ -262,17 +262,16 @@ def test_plain_commands_do_not_wait_for_a_busy_worker():
     "frontends.redis.atomic.executor:Executor._commit",
     "next(filter(writes, each.commands))",
     "each.commands[0]",
-    "KEY",
-    "-OVERLOADED",
+    "FULL",
 )
-@pytest.mark.parametrize(("order", "later"), [("FULL", "-UNAVAILABLE"), ("KEY", "-OVERLOADED")])
-def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run(order, later):
+@ORDERS
+def test_the_reads_between_writes_that_have_waited_through_a_pause_still_run(order):
     async def script(stage, kv):
         redis = await connect(stage, "node", order)
         with stage.paused(1):
             redis.send(*["GET k", "INCR k"] * 6)
             await asyncio.sleep(4)
-        assert codes(await redis.read_many(12)) == [None, "-OVERLOADED", *[None, later] * 5]
+        assert codes(await redis.read_many(12)) == [None, "-UNAVAILABLE"] * 6
 
     run(script)
 
