@@ -15,6 +15,7 @@ from sim.system.gateways import (
     blocked,
     codes,
     connect,
+    reset_connections,
     start_front_end,
     start_gateway,
     without_checked_reads,
@@ -206,7 +207,7 @@ WRITES = {"plain": SETS, "multi": ["MULTI", "SET s v", "EXEC", *SETS]}
 
 
 @rules.catches("G5", "no checks", BATCH + "_commit_plain", "checks=known", "checks={}", *GATEWAY, "plain")
-@rules.catches("G5", "no checks with locks", BATCH + "_transact", "checks=checks", "checks={}", *NODE, "multi")
+@rules.catches("G5", "no checks with locks", BATCH + "_transact", "checks=checks", "checks={}", *GATEWAY, "multi")
 @rules.catches(
     "G5", "no checks at a gateway", "gateway.programs:commit_program", "transaction.checks", "", *GATEWAY, "multi"
 )
@@ -296,6 +297,7 @@ def test_the_answer_to_the_largest_run_outlives_its_node(mode, is_upgraded):
             await asyncio.sleep(0.015)
             assert int((await kv.get("a")).value) > 30 * amount
             for server in stage.cluster.servers:
+                reset_connections(stage, gateway.host, server.host)  # The answer would otherwise still arrive.
                 server.kill()
         await stage.start(1, 2, 3)
         assert await redis.read_many(256) == [amount * (1 + count // 2) for count in range(256)]

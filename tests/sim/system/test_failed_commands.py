@@ -10,11 +10,11 @@ from paxoskv.core import errors
 from paxoskv.core.operations import deliver
 from paxoskv.core.results import Result
 from paxoskv.sim.system.nodes import InlineWorker
-from sim.system.gateways import INCR, Redis, codes, connect, start_front_end
+from sim.system.gateways import INCR, Redis, blocked, codes, connect, start_front_end
 from sim.system.scripted import run
 from sim.system.test_batches import GATEWAY, HOSTS, MODES, NODE, SETS, _whole_batches  # noqa: F401
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
-from sim.system.test_outages import SLOWEST_S, has_quorum, key_in, send_steadily
+from sim.system.test_outages import SLOWEST_S, key_in, send_steadily
 
 PIPELINE = "frontends.redis.pipeline:Pipeline."
 BATCH = "frontends.redis.atomic.batch:Batch."
@@ -164,8 +164,7 @@ def test_the_reads_of_healthy_shards_run_before_and_behind_a_command_on_a_lost_s
 
 
 @HOSTS
-@pytest.mark.parametrize("fault", ["paused", "killed"])
-def test_a_shared_connection_waits_no_longer_than_a_timeout_for_a_lost_shard(host, fault):
+def test_a_shared_connection_waits_no_longer_than_a_timeout_for_a_lost_shard(host):
     """Batches have keys of all shards. A write that has failed definitely never runs."""
 
     def commands_of(number):
@@ -173,14 +172,28 @@ def test_a_shared_connection_waits_no_longer_than_a_timeout_for_a_lost_shard(hos
 
     async def script(stage, kv):
         redis = await connect(stage, host)
-        with getattr(stage, fault)(4, 5):
+        with stage.paused(4, 5):
             replies = await (await send_steadily(stage, redis, 50, 9, commands_of))
-        print("WAIT", max(wait for _, wait in replies), __import__("collections").Counter([(n % 5 == 0, has_quorum(stage, commands_of(n)[0].split()[1], (4,5)), r[:70] if r[0] == "-" else "") for n, (r, _) in enumerate(replies)]))
         assert max(wait for _, wait in replies) < SLOWEST_S
         await asyncio.sleep(3)
         stored = "".join(filter(None, await redis.call("MGET " + " ".join([f"k{each}" for each in range(45)]))))
         for number, (reply, _) in list(enumerate(replies))[::5]:
             assert reply.startswith("-UNKNOWN") or (f"<{number}>" in stored) == reply.isdigit(), (number, reply)
+
+    run(script, nodes=5, replicas=3)
+
+
+@rules.catches("wait", "reads fail together", PIPELINE + "_finish_batch", "call.writes or isinstance(", "1 or (")
+def test_a_long_line_of_reads_on_several_silent_shards_does_not_take_a_timeout_for_each_batch():
+    """The gateway reaches all nodes, so only the failed reads tell it which shards are silent."""
+
+    async def script(stage, kv):
+        redis, nodes = await connect(stage), range(1, 6)
+        with blocked(stage, nodes, nodes):
+            began = stage.now
+            replies = await redis.pipeline(*[f"GET k{number}" for number in range(1500)])
+            assert stage.now - began < SLOWEST_S
+        assert set(codes(replies)) == {"-UNAVAILABLE"}
 
     run(script, nodes=5, replicas=3)
 

@@ -412,7 +412,9 @@ def test_a_program_whose_key_changes_before_its_commit_is_evaluated_again(mode, 
     run(script, mode)
 
 
-@rules.catches("G5", "unchecked", "gateway.programs:commit_program", "workspace.record_read(key, entry)", "pass", "paxos")
+@rules.catches(
+    "G5", "unchecked", "gateway.programs:commit_program", "workspace.record_read(key, entry)", "pass", "paxos"
+)
 @MODES
 def test_a_program_is_also_evaluated_again_if_it_has_only_read_the_key_that_changes(mode):
     async def script(stage, kv):

@@ -72,7 +72,8 @@ def test_a_stopping_gateway_refuses_the_rest_of_a_long_line_definitely():
     PIPELINE + "_start_batch",
     "bool if stamp is None else",
     "bool if True else",
-    "FULL")
+    "FULL",
+)
 @pytest.mark.parametrize("order", ["FULL", "KEY"])
 def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout(order):
     async def script(stage, kv):
