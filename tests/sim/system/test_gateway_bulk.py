@@ -24,6 +24,13 @@ async def connect_from_afar(stage, one_way_s):
     return gateway, await Redis.open(gateway.redis_address)
 
 
+def limit_link(stage, gateway):
+    """Limit a gateway's link to the nodes to 10 Mbit/s."""
+    network, lanes = stage.world.network, stage.world.network.lanes
+    stage.limit_bandwidth(10e6, gateway.host)
+    network.lanes = lambda route: [] if stage.here.address in route else lanes(route)
+
+
 @rules.catches(
     "bulk",
     "timeout from arrival",
@@ -95,11 +102,22 @@ def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds(order
     async def script(stage, kv):
         gateway, redis = await connect_from_afar(stage, 0)
         await redis.call(f"CLIENT ORDER {order}")
-        network = stage.world.network
-        stage.limit_bandwidth(10e6, gateway.host)
-        lanes = network.lanes
-        network.lanes = lambda route: [] if stage.here.address in route else lanes(route)
+        limit_link(stage, gateway)
         assert await redis.pipeline(*[f"SET k{number} {'x' * 200_000}" for number in range(30)]) == ["OK"] * 30
+
+    run(script)
+
+
+@rules.catches("bulk", "one timeout", "frontends.redis.atomic.batch:Batch._commit_reads", ">= _LARGE_PASS_BYTES", "< 0")
+def test_reads_that_the_link_can_carry_only_once_within_a_timeout_succeed():
+    async def script(stage, kv):
+        gateway, redis = await connect_from_afar(stage, 0)
+        keys, value = [f"k{number}" for number in range(12)], "x" * 200_000
+        for key in keys:
+            await kv.put(key, value)
+        limit_link(stage, gateway)
+        assert (await redis.call(f"MGET {' '.join(keys)}")).count(value) == 12
+        assert (await redis.pipeline(*[f"GET {key}" for key in keys])).count(value) == 12
 
     run(script)
 
