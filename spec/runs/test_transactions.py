@@ -1,4 +1,4 @@
-"""Runs of transactions.ivy. The keys are "a" and "b", and "-" is the value of an absent key."""
+"""Runs of transactions.ivy. The keys are "a", "b" and "c", and "-" is the value of an absent key."""
 
 from typing import NamedTuple
 
@@ -12,16 +12,20 @@ class Attempt(NamedTuple):
     writes: str
     reads: str = "ab"
     anchor: str = "a"
+    checks: str = ""
+    marks: str = ""
 
 
-def make_world():
-    types = {"key": "ab", "data": ["-", "x", "T", "U"], "version": range(10), "attempt": [T]}
+def make_world(keys="ab"):
+    types = {"key": keys, "data": ["-", "x", "T", "U"], "version": range(10), "attempt": [T]}
     constants = {
         "absent": "-",
         "anchor": lambda attempt: attempt.anchor,
         "reads": lambda attempt, key: key in attempt.reads,
         "writes": lambda attempt, key: key in attempt.writes,
         "new_value": lambda attempt, key: attempt.name,
+        "checks": lambda attempt, key: key in attempt.checks,
+        "marks": lambda attempt, key: key in attempt.marks,
         "in_snapshot": lambda key: True,
     }
     return World(types, constants)
@@ -30,7 +34,11 @@ def make_world():
 T, U = Attempt("T", writes="ab"), Attempt("U", writes="ab")
 WRITES_A = Attempt("T", writes="a")
 ONLY_B = Attempt("U", writes="b", reads="b", anchor="b")
+CHECKS_B = Attempt("T", writes="a", reads="", checks="b", marks="a")
+CHECKS_C = Attempt("T", writes="ab", reads="", checks="c", marks="ab")
 ANSWERED, UNANSWERED = True, False
+CHECK, GET = True, False
+WILL_COMMIT, WILL_ABORT = True, False
 runs = Runs("transactions.ivy", make_world)
 
 
@@ -182,7 +190,7 @@ def test_the_decision_is_gone_before_a_key_has_its_value(run):
 def read_of_a_committed_write(run):
     lock(run, T, 1)
     commit(run, T)
-    run.begin_read("b")
+    run.begin_read("b", GET)
     run.get_key()
 
 
@@ -211,8 +219,78 @@ def test_a_stray_lock_of_a_committed_attempt_hides_a_later_write(run):
     run.release_with_value(T, "b")
     run.write("b", "x", 2)
     run.acquire(T, "b", 3, UNANSWERED)
-    run.begin_read("b")
+    run.begin_read("b", GET)
     run.get_key()
+    run.get_anchor()
+
+
+# Checks.
+
+
+def check(run, attempt):
+    run.begin_checks(attempt, WILL_COMMIT)
+    run.pass_check(attempt, attempt.checks)
+
+
+def read_and_lock(run, attempt, name=1):
+    run.read_for_check(attempt, attempt.checks)
+    lock(run, attempt, name, attempt.writes)
+
+
+def read_after_a_write_of_the_checked_key(run, attempt, key, kind):
+    """The attempt precedes the write, which precedes the read. So the read must not return the old value."""
+    read_and_lock(run, attempt)
+    check(run, attempt)
+    run.write(attempt.checks, "x", 1)
+    run.begin_read(key, kind)
+    run.get_key()
+
+
+@runs.without("X28 a check finds the same version or stamp", violates="strictly_serializable")
+def test_a_checked_key_has_changed(run):
+    run.read_for_check(CHECKS_B, "b")
+    run.write("b", "x", 1)
+    lock(run, CHECKS_B, 1, "a")
+    check(run, CHECKS_B)
+    commit(run, CHECKS_B)
+
+
+@runs.without("X28 checks begin once all locks are held", violates="linearizable_read", keys="abc")
+def test_a_read_passes_before_the_last_lock_of_an_attempt_that_has_checked(run):
+    run.read_for_check(CHECKS_C, "c")
+    lock(run, CHECKS_C, 1, "a")
+    check(run, CHECKS_C)
+    run.write("c", "x", 1)
+    run.begin_read("b", GET)
+    run.get_key()
+    lock(run, CHECKS_C, 1, "b")
+    commit(run, CHECKS_C)
+
+
+@runs.without("X29 the locks on written keys are marked", violates="linearizable_read")
+def test_a_read_passes_an_unmarked_lock_of_an_attempt_with_checks(run):
+    read_after_a_write_of_the_checked_key(run, CHECKS_B._replace(marks=""), "a", GET)
+
+
+@runs.without("X29 a read waits for a marked anchor", violates="linearizable_read")
+def test_a_read_passes_a_marked_anchor(run):
+    read_after_a_write_of_the_checked_key(run, CHECKS_B, "a", GET)
+
+
+@runs.without("X29 a read waits for a marked lock's decision", violates="linearizable_read", keys="abc")
+def test_a_read_passes_a_marked_lock(run):
+    read_after_a_write_of_the_checked_key(run, CHECKS_C, "b", GET)
+    run.get_anchor()
+
+
+@runs.without("X30 a check fails at a marked anchor", violates="linearizable_read")
+def test_a_check_passes_a_marked_anchor(run):
+    read_after_a_write_of_the_checked_key(run, CHECKS_B, "a", CHECK)
+
+
+@runs.without("X30 a check fails at an undecided marked lock", violates="linearizable_read", keys="abc")
+def test_a_check_passes_a_marked_lock(run):
+    read_after_a_write_of_the_checked_key(run, CHECKS_C, "b", CHECK)
     run.get_anchor()
 
 
@@ -254,7 +332,7 @@ def test_a_transaction_commits_in_the_middle_of_a_pass(run):
     run.answer_snapshot()
 
 
-@runs.without("X9 a snapshot's keys are present", violates="consistent_snapshot")
+@runs.without("X9 an absent key's stamps show no change", violates="consistent_snapshot")
 def test_a_snapshot_finds_two_keys_absent_although_one_of_them_always_exists(run):
     def hand_over(source, target, version):
         run.write(target, "x", version)
@@ -281,15 +359,15 @@ def test_a_snapshot_finds_two_keys_absent_although_one_of_them_always_exists(run
 def test_a_transaction_is_read_at_each_stage_and_finished_despite_an_abort(run):
     fill(run)
     lock(run, T, 2)
-    run.begin_read("b")
+    run.begin_read("b", GET)
     run.get_key()
     run.get_anchor()
     run.send_release("a", 2)
     commit(run, T)
-    run.begin_read("b")
+    run.begin_read("b", GET)
     run.get_key()
     run.get_anchor()
-    run.begin_read("b")
+    run.begin_read("b", GET)
     run.get_key()
     finish(run, T)
     run.release("a", 2)
@@ -308,7 +386,7 @@ def test_an_attempt_gives_up_a_lock_takes_it_again_and_writes_only_its_anchor(ru
     commit(run, WRITES_A)
     run.free_read_key(WRITES_A, "b")
     run.release("b", 3)
-    run.begin_read("a")
+    run.begin_read("a", GET)
     run.get_key()
 
 
@@ -330,6 +408,37 @@ def test_a_group_stores_a_reserved_version_and_keeps_its_anchor_for_a_receipt(ru
     run.reserve_version(WRITES_A, "a", 2, True)
     commit(run, WRITES_A, has_receipts=True)
     run.release_decision(WRITES_A)
+
+
+@runs.reaches()
+def test_a_read_waits_for_an_attempt_with_checks_and_a_client_takes_a_snapshot_of_an_absent_key(run):
+    read_and_lock(run, CHECKS_B)
+    check(run, CHECKS_B)
+    run.begin_read("a", GET)
+    run.get_key()
+    commit(run, CHECKS_B)
+    run.end_wait()
+    run.get_key_again()
+    run.begin_snapshot()
+    for key in "ab":
+        run.get_for_clients_snapshot(key)
+    run.begin_second_pass()
+    for key in "ab":
+        run.get_for_clients_snapshot(key)
+    run.answer_snapshot()
+
+
+@runs.reaches()
+def test_a_waiting_read_aborts_an_attempt_whose_checks_have_passed(run):
+    read_and_lock(run, CHECKS_B)
+    run.begin_checks(CHECKS_B, WILL_ABORT)
+    run.pass_check(CHECKS_B, "b")
+    run.send_commit(CHECKS_B)
+    run.begin_read("a", GET)
+    run.get_key()
+    remove(run, "a", 1)
+    run.end_wait()
+    run.get_key_again()
 
 
 def test_every_property_is_violated_and_every_rule_has_a_counterexample_or_a_reason():

@@ -97,6 +97,8 @@ class Step:
 class Register:
     cell: guard.Cell = field(default_factory=lambda: guard.Cell(None, 0, 0, b""))
     table: ResultTable = field(default_factory=ResultTable)
+    changed_at: int = 0
+    """The step that has last changed the value. It is the past of a stamp, as in Raft mode."""
 
 
 @dataclass
@@ -159,13 +161,18 @@ class World:
         operation = Operation(
             action.kind, action.key, action.argument, action.condition, self.now + TIMEOUT_S, call, action.expiry, retry
         )
-        self._enqueue(node, self.nodes[node].layer.admit([operation]))
+        self.enqueue(node, self.nodes[node].layer.admit([operation]))
         return call
 
     def scan(self, node):
         """Return all keys and values, as one page of a scan gives them."""
-        call = Call(self.now)
-        page = ScanOperation(b"", None, deadline=self.now + TIMEOUT_S, reply=call)
+        page = self.begin_scan(node)
+        assert self.wait(page.reply).status == OK
+        return {item.key: item.value for item in page.items}
+
+    def begin_scan(self, node):
+        """Start to read all keys, and return the page."""
+        page = ScanOperation(b"", None, deadline=self.now + TIMEOUT_S, reply=Call(self.now))
         for key, register in sorted(self.registers.items()):
             if register.cell.guard:
                 page.guarded.append(key)
@@ -173,8 +180,7 @@ class World:
                 page.items.append(Item(key, register.cell.value, register.cell.version, register.cell.expires_at))
         page.done = True
         self.nodes[node].answers.append((page, Result(LOCKED if page.guarded else OK, None, 0)))
-        assert self.wait(call).status == OK
-        return {item.key: item.value for item in page.items}
+        return page
 
     def wait(self, *calls):
         """Run until the calls are answered, and return the last."""
@@ -262,6 +268,7 @@ class World:
             step.result = UNAVAILABLE if operation.kind == GET else UNKNOWN
             return step.result
         register, version = self.registers[operation.key], next(self._versions)
+        before = register.cell.value, register.cell.modified
         self._expire(register.cell)
         result = register.table.check(operation.retry, self.wall_ms) if operation.retry else None
         if result is None:
@@ -273,14 +280,16 @@ class World:
             if operation.retry:
                 register.table.record(operation.retry, result)
         self._expire(register.cell)
+        if (register.cell.value, register.cell.modified) != before:
+            register.changed_at = version
         if isinstance(operation, StampedGet) and (register.cell.value is None or register.cell.guard):
-            operation.stamp = Stamp(0, register.cell.modified, version)
+            operation.stamp = Stamp(0, register.changed_at, version)
         step.result = result
         return result
 
     def _expire(self, cell):
         if 0 != cell.expires_at <= self.wall_ms and not guard.is_locked(cell.guard):
-            cell.value, cell.modified, cell.expires_at = None, next(self._versions), 0
+            cell.value, cell.expires_at = None, 0
 
     def complete(self, step):
         """Execute an operation unless it has executed, and deliver its result."""
@@ -295,7 +304,7 @@ class World:
         step.operation.done = True
         self.nodes[step.node].answers.append((step.operation, result))
 
-    def _enqueue(self, node, operations):
+    def enqueue(self, node, operations):
         for each in operations:
             kind = type(guard_operations.decode(each.argument)) if each.kind == GUARD else each.kind
             self.steps.append(Step(node, each, kind, self.now + ROUND_TRIP_S / 2))
@@ -365,7 +374,7 @@ class World:
             if node.is_running and (node.answers or node.guarded or layer.has_work or layer.deadline() <= self.now):
                 output = layer.take_output(self.now, self.wall_ms + node.clock_offset_ms, node.answers, node.guarded)
                 node.answers, node.guarded = [], []
-                self._enqueue(number, output.operations)
+                self.enqueue(number, output.operations)
                 if self.note_delay_s < inf:
                     self._notes += [(self.now + self.note_delay_s, number, *each) for each in output.notes]
                 for operation, result in output.answers:

@@ -5,6 +5,7 @@ from harness.mutants import Mutant
 _GUARD = "paxoskv.core.guard:"
 _ATTEMPT = "paxoskv.transactions.attempt:TransactionAttempt."
 _COMMITTER = "paxoskv.transactions.committer:Committer."
+_COORDINATOR = "paxoskv.transactions.coordinator:Coordinator."
 _GROUP = "paxoskv.transactions.group:GroupCommit."
 _READS = "paxoskv.transactions.reads:Reads."
 _RECOVERY = "paxoskv.transactions.recovery:Recovery."
@@ -21,7 +22,7 @@ PAXOS = (
         "read does not repeat",
         "X8",
         _READS + "_read_through",
-        "self._split(key, (yield from self._get(key, deadline)))[1]",
+        "self._split(key, (yield from self._get(get)))[1]",
         "stored",
     ),
     Mutant("locked value expires", "X1", _EVALUATE + "Draft.expire", " and not guard.is_locked(tail.guard)", ""),
@@ -116,8 +117,8 @@ RAFT = (
         "snapshot accepts a locked key",
         "X9",
         "paxoskv.transactions.snapshots:_read_quiet",
-        "seen.lock is not None or ",
-        "",
+        "guarded.lock is not None",
+        "False",
     ),
     Mutant("commit has no client id", "X10", _COMMITTER + "__init__", "bool(transaction.operation.retry)", "False"),
     Mutant(
@@ -157,6 +158,27 @@ RAFT = (
     Mutant("last writer gets the lock's name", "X26", _GUARD + "_install", "write.version or ", ""),
     Mutant("aborted group answers", "X27", _GROUP + "_conclude", "if verdict.decision is not None:", "if True:"),
     Mutant(
+        "checks precede the locks",
+        "X28",
+        _COORDINATOR + "_run_alone",
+        "        attempt = TransactionAttempt(",
+        "        if transaction.has_unlocked_checks and not transaction.hold:\n"
+        "            deadline = transaction.operation.deadline\n"
+        "            found = yield from checks.read_checked(services, [transaction], {}, deadline)\n"
+        "            if checks.find_failure(transaction, found, {}) is None:\n"
+        "                transaction = replace(transaction, checks={}, expects_checks=True)\n"
+        "        attempt = TransactionAttempt(",
+    ),
+    Mutant("read ignores a marked lock", "X29", _READS + "read", " or lock.is_marked", ""),
+    Mutant("check ignores a marked lock", "X30", _READS + "read_for_checks", "if lock.is_marked", "if False"),
+    Mutant(
+        "member's check misses an earlier member's write",
+        "X31",
+        "paxoskv.transactions.group:_Draft.has_written_any",
+        "bool(keys)",
+        "False",
+    ),
+    Mutant(
         "guard change keeps the record's version",
         "X22",
         "paxoskv.raft.machine:StateMachine._apply_guarded",
@@ -172,8 +194,25 @@ RAFT = (
     ),
 )
 
+_CHECKS = (
+    *("operations=120", "clients=6", "keys=2", "workload=append", "expiring=0", "checks=1", "pipelines=0", "faults="),
+    *(
+        "loss=0",
+        "in_flight=65536",
+        "answer_bytes=268435456",
+        "backlog_bytes=33554432",
+        "timeout_s_min=1",
+        "timeout_s_max=1",
+    ),
+)
+_STRAGGLERS = ("straggle=0.1", "in_order=false", "crowding=0")
+
 # Overrides for mutants that default runs need many seeds for.
 CHANGES = {
+    "checks precede the locks": (*_CHECKS, *_STRAGGLERS, "transactions=0.5", "reads=0.6"),
+    "read ignores a marked lock": (*_CHECKS, *_STRAGGLERS, "transactions=0.4", "reads=0.7"),
+    "check ignores a marked lock": (*_CHECKS, "transactions=1", "crowding=0"),
+    "member's check misses an earlier member's write": (*_CHECKS, "transactions=1", "crowding=1", "bursts=1"),
     _SWEEP_NEEDS_CHECKPOINT.name: ("sweeps=true", "expiring=0", "journal_bytes=16777216", "cache_bytes=16777216"),
     "recovery skips the anchor": (
         "workload=append",

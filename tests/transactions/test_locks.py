@@ -131,7 +131,9 @@ ANSWER_EARLY = ("while True:", "if not outcome.writes:\n        return Verdict(o
 @catches("X4", "answer_early", "transactions.committer:Committer.commit", *ANSWER_EARLY)
 def test_a_locked_read_is_answered_only_if_it_kept_all_its_locks():
     world = World(a=b"5", b=b"5")
-    snapshot = world.begin(1, get(A), get(B), get(b"z"))  # The absent key makes it take locks.
+    snapshot = world.begin(1, get(A), get(B), get(b"z"))
+    world.run(0.0007)
+    world.call(2, incr(A, 0))  # A write between its passes makes it take locks.
     acquire = world.intercept(1, Acquire, B)
     world.pause(1)
     world.transact(2, incr(A, -1), incr(B, 1))

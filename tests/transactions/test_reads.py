@@ -65,7 +65,7 @@ def test_a_read_repeats_if_the_anchor_has_been_released():
     assert world.wait(read).result.value == b"new"
 
 
-@catches("X8", "any_anchor_lock", READS + "_read_through", " or guard.lock.name != lock.anchor_name", "")
+@catches("X8", "any_anchor_lock", READS + "_read_through", " or guard.lock.name != anchor_name", "")
 def test_a_read_does_not_take_a_later_lock_on_the_anchor_for_its_own():
     world = World(b=b"old")
     world.begin(1, put(A, b"new"), put(B, b"new"))
@@ -111,20 +111,13 @@ def test_a_read_does_not_share_a_read_of_the_anchor_that_began_before_it():
 
 def test_a_snapshot_of_quiet_keys_writes_nothing():
     world = World(a=b"1", b=b"2")
-    snapshot = world.begin(1, get(A), get(B))
+    snapshot = world.begin(1, get(A), get(B), get(C))
     assert world.intercept(1, Acquire, unless=snapshot) is None
-    assert snapshot.values == [b"1", b"2"]
+    assert snapshot.values == [b"1", b"2", None]
 
 
-@catches(
-    "X9",
-    "read_once",
-    SNAPSHOTS + "read_without_locks",
-    "if found is not None and not is_error(found[-1]):",
-    "if False:",
-    also=("transactions.coordinator",),
-)
-@catches("X9", "any_version", SNAPSHOTS + "_versions", "result.version for", "0 for")
+@catches("X9", "read_once", SNAPSHOTS + "_read_snapshot", "    earlier = ", "    return found\n    earlier = ")
+@catches("X9", "any_version", SNAPSHOTS + "_read_snapshot", "is_unchanged(first, second)", "True")
 def test_a_snapshot_notices_transfers_between_its_reads():
     world = World(a=b"5", b=b"5")
     snapshot = world.begin(1, get(A), get(B))
@@ -135,13 +128,7 @@ def test_a_snapshot_notices_transfers_between_its_reads():
     assert sum(map(int, snapshot.values)) == 10
 
 
-@catches(
-    "X9",
-    "accept_absent",
-    SNAPSHOTS + "_read_quiet",
-    "if seen.lock",
-    "if result.value is None and not seen.lock:\n                continue\n            if seen.lock",
-)
+@catches("X9", "ignore_stamps", SNAPSHOTS + "_read_quiet", "get.seen(result)", "result.version")
 def test_a_snapshot_finds_a_value_that_is_always_in_the_key_that_it_is_not_reading():
     world = World(b=b"token")
     snapshot = world.begin(1, get(A), get(B))
@@ -156,7 +143,7 @@ def test_a_snapshot_finds_a_value_that_is_always_in_the_key_that_it_is_not_readi
     assert snapshot.values == [None, b"token"]
 
 
-@catches("X9", "accept_locked", SNAPSHOTS + "_read_quiet", "seen.lock is not None or ", "")
+@catches("X9", "accept_locked", SNAPSHOTS + "_read_quiet", "guarded.lock is not None", "False")
 def test_a_snapshot_does_not_show_half_of_a_committed_transaction():
     world = World(a=b"5", b=b"5")
     world.begin(1, incr(A, -1), incr(B, 1))

@@ -47,6 +47,7 @@ _COLLECTING_SHARE: Final = 0.2
 # A counter shows less than a list, and its unanswered increments make the search for an order a subset-sum problem.
 _TRANSACTION_WORKLOADS: Final = ("append", "append", "append", "churn", "churn", "contended", "mixed", "register")
 _SLOW_ROUNDS_SHARE: Final = 0.1
+_CHECKING_SHARE: Final = 0.3
 _TRIM_STALL_S_MAX: Final = 1.0
 _SMALL_CACHE_BYTES: Final = 2000
 
@@ -274,6 +275,8 @@ def add_transactions(configuration: Configuration) -> Configuration:
     )
     if not is_collecting and configuration.new_rng("crowding").random() < _CROWDED_SHARE:
         configuration = replace(configuration, crowding=0.8, group_crashes=0.05, transactions=0.8, clients=6)
+    if configuration.new_rng("checks").random() < _CHECKING_SHARE:
+        configuration = replace(configuration, checks=0.8)
     return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
 
 

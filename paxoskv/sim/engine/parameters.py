@@ -126,6 +126,8 @@ class Configuration:
     """Fraction of requests that are transactions. Above 0, the history is checked across keys."""
     pipelines: float = 0.0
     """With transactions: fraction of the other requests that are pipelines of writes to one key."""
+    checks: float = 0.0
+    """With transactions: fraction of the reads of several keys that a transaction with checks follows."""
     crowding: float = 0.0
     """With transactions: fraction of requests that go to the first running node, where they can form groups."""
     group_crashes: float = 0.0

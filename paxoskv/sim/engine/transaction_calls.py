@@ -35,6 +35,7 @@ def _answer(request: Request, result: Result) -> Answer:
     assert isinstance(result.value, bytes)
     answer = transaction.decode_answer(result.value)
     status = operations.OK if answer.failed is None else answer.results[0].status
+    status = operations.CONDITION_FAILED if answer.has_failed_check else status
     assert result.status == status, f"a transaction has status {result.status} and the answer {answer}"
     return answer
 
@@ -72,11 +73,15 @@ def describe_result(result: Result) -> str:
 
 def describe_request(request: Request) -> str:
     """Format a request's actions."""
-    return ", ".join(map(describe_action, decode(request).actions))
+    decoded = decode(request)
+    checks = [words("unchanged", key, f"since version {seen}") for key, seen in decoded.checks.items()]
+    return ", ".join([*map(describe_action, decoded.actions), *checks])
 
 
 def describe_answer(call: RecordedCall) -> str:
     """Format the results of a call that has an answer."""
     answer = answer_of(call)
+    if answer.has_failed_check:
+        return "a check has failed"
     results = ", ".join(map(describe_result, answer.results))
     return results if answer.failed is None else f"action {answer.failed}: {results}"

@@ -11,7 +11,7 @@ from paxoskv.core import operations, transaction
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.sim.engine import transaction_calls
-from paxoskv.sim.engine.call import OK, RecordedCall
+from paxoskv.sim.engine.call import FAILED, OK, RecordedCall
 from paxoskv.sim.engine.history import covered_keys
 from paxoskv.sim.history import judge as checks
 from paxoskv.sim.history.judge import Violation
@@ -75,11 +75,16 @@ def _is_well_formed(call: RecordedCall) -> bool:
 
 
 def _convert(number: int, call: RecordedCall) -> RecordedTransaction:
-    actions = [_action_of(each, call.lifetime_ms) for each in transaction_calls.decode(call.request).actions]
+    request = transaction_calls.decode(call.request)
+    actions = [_action_of(each, call.lifetime_ms) for each in request.actions]
+    # These come last, because they have no replies.
+    actions += [Action("check", key, None, seen) for key, seen in request.checks.items() if isinstance(seen, int)]
     kind = "transaction" if call.request[0] == operations.TRANSACTION else "plain"
     record = RecordedTransaction(number, str(call.process), kind, actions, call.start, call.finish, call.outcome)
     if call.outcome == OK:
         answer = transaction_calls.answer_of(call)
+        if answer.has_failed_check:
+            record.outcome = FAILED  # It may fail although its key is unchanged, so it shows nothing.
         record.refused = answer.failed
         record.replies = list(map(_reply_of, actions[answer.failed :], answer.results))
     return record

@@ -5,6 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core import operations, transaction
+from paxoskv.core.stamps import Seen
 from paxoskv.core.transaction import CHECK, Action
 from paxoskv.sim.engine import transaction_calls
 from paxoskv.sim.engine.call import RecordedCall
@@ -31,6 +32,7 @@ class TransactionWorkload:
         self._configuration = configuration
         self._workload = workload
         self._rng = configuration.new_rng("transaction workload")
+        self._checks_rng = configuration.new_rng("checked transactions")
 
     def draw(self) -> Request | None:
         """Return a transaction, or None if the next request is not one."""
@@ -40,10 +42,12 @@ class TransactionWorkload:
         keys = rng.sample(keys, min(rng.choice((1, 2, 2, 2, 2, 3, 3, _KEYS_MAX)), len(keys)))
         gets = [Action(operations.GET, key) for key in keys]
         shape = rng.random()
-        if shape < _SNAPSHOT_SHARE:
+        if shape < _SNAPSHOT_SHARE or self._checks_rng.random() < self._configuration.checks / 2:
             request = transaction.Request(gets)
         elif shape < _SNAPSHOT_SHARE + _HOLD_SHARE:
             request = transaction.Request(gets, hold=1 + rng.getrandbits(32), begins_hold=True)
+            if self._checks_rng.random() < self._configuration.checks / 2:
+                request = replace(request, expects_checks=True)
         else:
             actions = [action for key in keys for action in self._draw_actions(key)]
             request = transaction.Request(actions, wants_results=rng.random() >= _NO_RESULTS_SHARE)
@@ -60,7 +64,7 @@ class TransactionWorkload:
         return [(at, (each.kind, key, each.argument, each.condition)) for at, each in zip(delays, writes, strict=True)]
 
     def learn(self, call: RecordedCall) -> Request | None:
-        """Note what a transaction has read. If it has begun a hold, usually return the request that takes it over."""
+        """Note what a transaction has read, and return any request that takes over its hold or checks its reads."""
         request, answer = transaction_calls.decode(call.request), transaction_calls.answer_of(call)
         actions = request.actions if answer.failed is None else [request.actions[answer.failed]]
         seen = list(zip(actions, answer.results, strict=False))
@@ -68,13 +72,29 @@ class TransactionWorkload:
             value = action.argument if action.writes and result.status == operations.OK else result.value
             if action.kind != CHECK or action.condition is not None:
                 self._workload.saw(action.key, value if isinstance(value, bytes) else None, result.version)
+        is_snapshot = not request.begins_hold and all([action.kind == operations.GET for action in request.actions])
+        if is_snapshot and seen and self._checks_rng.random() < self._configuration.checks:
+            return self._draw_checked({action.key: result.version for action, result in seen})
         if not request.begins_hold or self._rng.random() < _ABANDONED_HOLD_SHARE:
             return None
         checks = [Action(CHECK, action.key, None, result.version) for action, result in seen]
         written = self._rng.sample(request.keys(), self._rng.randint(1, len(seen)))
-        return transaction_calls.encode(
-            transaction.Request([*checks, *map(self._draw_write, written)], hold=request.hold)
-        )
+        successor = transaction.Request([*checks, *map(self._draw_write, written)], hold=request.hold)
+        if self._checks_rng.random() < self._configuration.checks:
+            others = sorted(set(self._workload.keys).difference(request.keys()))
+            recent = {key: self._workload.recent(key)[1] for key in others[:1]}
+            successor = replace(successor, checks={key: version for key, version in recent.items() if version})
+        return transaction_calls.encode(successor)
+
+    def _draw_checked(self, versions: dict[bytes, int]) -> Request:
+        """Return a transaction on one or two keys that depends on these versions of some others."""
+        rng, keys = self._checks_rng, self._workload.keys
+        own = rng.sample(keys, rng.randint(1, 2) if len(keys) > 2 else 1)
+        actions = [action for key in own for action in self._draw_actions(key)]
+        checks: dict[bytes, Seen] = {
+            key: version for key, version in versions.items() if (rng.random() < 0.2 if key in own else version)
+        }
+        return transaction_calls.encode(transaction.Request(actions, checks=checks))
 
     def _draw_actions(self, key: bytes) -> list[Action]:
         get = Action(operations.GET, key)
