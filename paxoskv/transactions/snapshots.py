@@ -18,7 +18,7 @@ _Pass = list[tuple[Result, Seen | None]]
 def read_without_locks(services: Services, transaction: Transaction) -> Routine[Result | None]:
     """Evaluate a read-only transaction on keys that are quiet. Returns None if it needs locks (X9)."""
     keys, deadline = transaction.keys, transaction.operation.deadline
-    if not isinstance(found := (yield from _read_snapshot(services, keys, deadline)), list):
+    if not isinstance(found := (yield from _read_snapshot(services, transaction)), list):
         return None if found is None else definite(found)
     states = {}
     for key, (result, _) in zip(keys, found, strict=True):
@@ -34,14 +34,17 @@ def read_without_locks(services: Services, transaction: Transaction) -> Routine[
     return result_of((yield from services.evaluate(transaction, states)))
 
 
-def _read_snapshot(services: Services, keys: tuple[bytes, ...], deadline: float) -> Routine[_Pass | Result | None]:
+def _read_snapshot(services: Services, transaction: Transaction) -> Routine[_Pass | Result | None]:
     """Return the keys as they were at one moment, or an error, or None if that needs locks."""
+    keys, deadline = transaction.keys, transaction.operation.deadline
     if len(keys) == 1:
         get = StampedGet(keys[0], deadline)
         result = yield from services.reads.read(get, None, False)
         return result if is_error(result) else [(result, get.seen(result))]
     if not isinstance(found := (yield from _read_quiet(services, keys, deadline)), list):
         return found
+    if transaction.begins_hold and not all([result.version for result, _ in found]):
+        return None  # Its caller is likely to create the absent key, and gets the hold that it has asked for (X17).
     earlier = [seen for _, seen in found]
     found = None  # Only one pass's values are counted as retained.
     if not isinstance(found := (yield from _read_quiet(services, keys, deadline)), list):

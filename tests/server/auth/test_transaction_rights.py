@@ -49,6 +49,33 @@ def test_every_action_needs_its_rights(connect):
             assert status < op.ERROR_STATUS_MIN if label in allowed else status == refused, (name, label)
 
 
+def test_a_checked_key_needs_the_read_right(connect):
+    for user, key, status in [
+        ("both", b"a/k", op.CONDITION_FAILED),
+        ("both", b"b/k", DENIED),
+        ("writer", b"a/k", DENIED),
+    ]:
+        assert run(connect(user), Action(op.PUT, b"a/checking", b"1"), checks={key: 1}).status == status, (user, key)
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "word"),
+    [
+        (op.DELETE, {"checks": {b"a/other": 0}}, b"stamp"),
+        (op.DELETE, {"checks": {b"a/" * 1000: 1}}, b"a key has"),
+        (op.DELETE, {"checks": {b"a/%d" % number: 1 for number in range(transaction.KEYS_MAX)}}, b"keys"),
+        (op.DELETE, {"expects_checks": True}, b"hold"),
+        (op.GET, {"checks": {b"a/other": 1}, "hold": 1, "begins_hold": True}, b"hold"),
+        (op.GET, {"is_brief": True}, b"brief"),
+        (op.TAKE, {"is_brief": True}, b"brief"),
+    ],
+    ids=["version 0", "long key", "too many keys", "no hold", "in a hold", "brief get", "brief take"],
+)
+def test_invalid_checks_and_brief_requests_are_refused(connect, kind, fields, word):
+    refusal = run(connect("both"), Action(kind, b"a/k"), **fields)
+    assert (refusal.status, word in refusal.value) == (BAD, True)
+
+
 @pytest.mark.interpreted
 def test_a_probe_reports_only_the_queues_of_keys_that_the_user_may_use(connect, monkeypatch):
     monkeypatch.setattr("paxoskv.transactions.layer.TransactionLayer.idle_s", lambda self, key, now: 0.25)
