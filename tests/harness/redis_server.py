@@ -13,12 +13,16 @@ from harness.waiting import eventually
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.core.stamps import Stamp, StampedGet
+from paxoskv.core.transaction import decode_request
 from paxoskv.frontends.access import AccessControl, Session
 from paxoskv.frontends.redis.atomic.worker import respond
 from paxoskv.frontends.redis.connection import RedisConnection
 from paxoskv.frontends.redis.cursors import Cursors
 from paxoskv.frontends.redis.session import Sessions
 from paxoskv.frontends.resources import Resources
+from paxoskv.transactions import program
+from paxoskv.transactions.checks import find_failure
 from paxoskv.transactions.transaction import FoundKey, Transaction
 from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.pauses import Pauses
@@ -40,12 +44,13 @@ class NoPeers:
 class Host:
     """A fake node. Operations on `held_keys` wait for `release`, and `judge` may replace any result."""
 
-    remote = None
+    is_remote = False
     key_bytes_max = 1024
     value_bytes_max = 1024 * 1024
     stopping = False
     is_time_known = True
     has_transactions = False
+    has_checks = True
 
     def __init__(self) -> None:
         self.clock, self.access = self, AccessControl()
@@ -94,6 +99,10 @@ class Host:
         self.held += held
         self.answer([operation for operation in operations if operation.key not in self.held_keys])
 
+    def submit_transaction(self, operation, session, *, is_counted=True):
+        request = decode_request(operation.argument)
+        self.begin(program.build(operation, request, self.time_ms(), self.value_bytes_max), (), session)
+
     def begin(self, transaction, needs, session):
         """Start a transaction. It takes no locks, and starts again if a key has changed during its evaluation."""
         self.submitted += 1
@@ -116,13 +125,25 @@ class Host:
             if read() != states:
                 self._attempt(transaction)
                 return
+            outcome = find_failure(transaction, {key: self._seen(key) for key in transaction.checks}, states) or outcome
             for key, write in outcome.writes.items():
                 self.values[key] = write.value, states[key].next_version, write.expires_at
-            target, token = transaction.operation.target, transaction.operation.reply
-            asyncio.get_running_loop().call_soon(target.completed, token, Result(outcome.status, outcome.value, 0))
+            deliver(Result(outcome.status, outcome.value, 0))
 
+        def deliver(result):
+            target, token = transaction.operation.target, transaction.operation.reply
+            asyncio.get_running_loop().call_soon(target.completed, token, result)
+
+        if (result := self.judge(transaction.operation)) is not None:
+            deliver(result)
+            return
         states = read()
         transaction.evaluate(states, finish)
+
+    def _seen(self, key):
+        """Return the key's version, or its stamp. No tombstone is ever collected, so that is exact."""
+        value, version, _ = self.values.get(key, (None, 0, 0))
+        return Stamp(0, version, version, True) if value is None else version
 
     def replicas_of(self, key):
         return (1,)
@@ -154,6 +175,8 @@ class Host:
 
     def _evaluate(self, operation: Operation) -> Result:
         value, version, expires_at = self.values.get(operation.key, (None, 0, 0))
+        if isinstance(operation, StampedGet) and value is None and self.has_checks:
+            operation.stamp = self._seen(operation.key)
         done = evaluate(operation, value, 0 if value is None else version, expires_at, self.value_bytes_max)
         if done.effect:
             value, version, expires_at = self.values[operation.key] = done.value, version + 1, done.expires_at

@@ -106,19 +106,6 @@ async def test_without_transactions_a_script_that_loses_every_conflict_fails_def
     assert host.values[b"k"][0] == b"0"
 
 
-async def test_only_a_script_that_deletes_waits_for_earlier_commands(server, client):
-    host = server.host
-    await client.set("lock", 1)
-    host.held_keys.add(b"data")
-    pipeline = client.pipeline(transaction=False).set("data", 1)
-    pipeline.eval("return redis.call('del', KEYS[1])", 1, "lock").eval(INCREMENT, 1, "n")
-    replies = asyncio.create_task(pipeline.execute())
-    await eventually_async(lambda: b"n" in host.values)
-    assert host.values[b"lock"][0] == b"1"
-    host.release()
-    assert await replies == [True, 1, 1]
-
-
 async def test_a_worker_that_cannot_start_is_tried_again_for_the_next_script(client, monkeypatch, tmp_path):
     with monkeypatch.context() as patch:
         patch.setattr(process.sys, "executable", str(tmp_path / "missing"))

@@ -6,11 +6,10 @@ import random
 import socket
 import struct
 import time
-from collections.abc import Callable
 
 import pytest
 import redis.asyncio
-from harness.redis_server import InProcessWorker, Judge, Server
+from harness.redis_server import Judge, Server
 from harness.waiting import eventually_async
 
 from paxoskv.core import errors
@@ -18,12 +17,13 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation
 from paxoskv.frontends.redis import connection as connections
-from paxoskv.frontends.redis.atomic.executor import Executor
+from paxoskv.frontends.redis.atomic.batch import Batch
+from paxoskv.frontends.redis.atomic.job import Segment
 from paxoskv.frontends.redis.commands import keyspace
-from paxoskv.frontends.redis.commands.table import Plan, SingleCall
+from paxoskv.frontends.redis.commands.table import CommandCall
 from paxoskv.frontends.redis.connection import _address
 from paxoskv.frontends.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
-from paxoskv.frontends.redis.order import OPERATION_S_MAX
+from paxoskv.frontends.redis.pipeline import OPERATION_S_MAX
 from paxoskv.wire.net.partial_requests import PartialRequests
 from paxoskv.wire.net.sockets import has_hung_up
 
@@ -32,6 +32,13 @@ def test_addresses_are_written_as_redis_writes_them() -> None:
     assert [_address(name) for name in (("127.0.0.1", 7), ("::1", 7, 0, 0))] == ["127.0.0.1:7", "[::1]:7"]
 
 
+@pytest.fixture
+def key_order(server: Server) -> None:
+    """Commands on different keys run concurrently, so a test can count them among the held operations."""
+    server.sessions.serial = False
+
+
+by_key = pytest.mark.usefixtures("key_order")
 SET_BEGUN = b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$450000\r\n"
 
 
@@ -49,13 +56,16 @@ async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(se
         await eventually_async(lambda total=total: unfinished.bytes > total)
     last.write(SET_BEGUN + bytes(400_000))
     await eventually_async(lambda: server.connections[1]._parser._discards)
-    stale.write(b"\r\nSET within value\r\n".ljust(50_000) + b"\r\nINCR k\r\nQUIT\r\n")
+    stale.write(b"\r\nSET within value\r\n".ljust(50_000) + b"\r\nINCR k\r\nGET k\r\nQUIT\r\n")
+    await eventually_async(lambda: server.connections[1]._pipeline.ended)
     slow.write(bytes(100_000) + b"\r\n")
     assert await slow_reader.readline() == b"+OK\r\n"
     last.write(bytes(50_000) + b"\r\n")
     assert await last_reader.readline() == b"+OK\r\n"
     server.host.release()
-    assert await stale_reader.read() == f":1\r\n-OVERLOADED {unfinished.reason}\r\n:2\r\n+OK\r\n".encode()
+    first, discarded, behind, *others = (await stale_reader.read()).decode().splitlines()
+    assert (first, discarded, others) == (":1", f"-OVERLOADED {unfinished.reason}", ["$1", "1", "+OK"])
+    assert behind.endswith("so this write was not sent")
     assert server.host.values.keys() == {b"k", b"v"}
     assert unfinished.bytes == 0
 
@@ -132,6 +142,7 @@ def plain(name: bytes, *keys: bytes) -> bytes:
     return b"".join([command.replace(b"$1\r\nk", b"$%d\r\n%b" % (len(key), key)) for key in keys])
 
 
+@by_key
 async def test_replies_stop_at_a_blocked_command_and_resume_in_order(server: Server) -> None:
     reader, writer = await blocked_client(server, plain(b"SET", b"a", b"k", b"b"))
     assert await reader.readline() == b"+OK\r\n"
@@ -153,6 +164,7 @@ async def test_an_error_keeps_its_position_in_a_pipeline(server: Server) -> None
     assert server.sessions.error_replies == 1
 
 
+@by_key
 async def test_a_failure_that_waits_in_a_pipeline_is_counted_once(server: Server) -> None:
     server.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"b" else None
     reader, writer = await blocked_client(server, plain(b"GET", b"k", b"b"))
@@ -190,6 +202,7 @@ async def test_a_pipeline_in_the_fair_queue_survives_more_input_and_eof(
     assert not server.sessions.fair_queue.backlogged
 
 
+@by_key
 async def test_a_blocked_key_delays_only_its_own_connection(server: Server) -> None:
     host = server.host
     host.held_keys.add(b"slow")
@@ -206,6 +219,7 @@ async def test_a_blocked_key_delays_only_its_own_connection(server: Server) -> N
     assert await reader.readexactly(19) == b"$-1\r\n$1\r\n1\r\n+PONG\r\n"
 
 
+@by_key
 async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(server: Server) -> None:
     """Otherwise each SET and GET pair would cost its own round trip."""
     host = server.host
@@ -219,8 +233,7 @@ async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(server
         await asyncio.sleep(0)
     expected = b"+OK\r\n$1\r\n1\r\n+OK\r\n:3\r\n$1\r\n3\r\n+OK\r\n$1\r\n5\r\n+OK\r\n*2\r\n$1\r\n3\r\n$1\r\n7\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert not server.connections[0]._pipeline._order.busy
-    assert not server.connections[0]._pipeline._order.blocked
+    assert not server.connections[0]._pipeline._order.lines
 
 
 @pytest.mark.parametrize("command", [b"MGET a a", b"EXISTS a b a", b"MSET a 1 a 2"])
@@ -421,6 +434,7 @@ async def test_a_reading_client_receives_many_large_replies(server: Server) -> N
             assert await reader.readexactly(len(answer)) == answer
 
 
+@by_key
 async def test_a_burst_of_large_replies_is_delivered(server: Server) -> None:
     """100 MB of replies become ready before the client can read any."""
     answers = [b"%03d" % number + LARGE[3:] for number in range(100)]
@@ -442,22 +456,23 @@ async def sync_with_server(server: Server) -> None:
     assert await reader.readline() == b"+PONG\r\n"
 
 
-async def test_multi_key_commands_in_flight_are_limited(server: Server) -> None:
-    """Each may produce a reply of 64 MiB."""
-    host = server.host
-    keys = [b"%d" % number for number in range(40)]
-    host.held_keys |= set(keys)
+@pytest.mark.parametrize("serial", [False, True])
+async def test_multi_key_commands_in_flight_are_limited(server: Server, serial: bool) -> None:
+    """Each may produce a reply of 64 MiB, and each that waits has an operation for each of its keys."""
+    host, server.sessions.serial = server.host, serial
+    host.held_keys.add(b"k")
     reader, writer = await server.connect()
-    writer.write(b"".join(b"MGET %b %b\r\n" % (keys[n], keys[n + 1]) for n in range(0, 40, 2)) + b"PING\r\n")
-    await eventually_async(lambda: len(host.held) >= 32)
+    writer.write((b"MGET" + b" k" * 1000 + b"\r\n") * 20 + b"PING\r\n")
+    await eventually_async(lambda: server.sessions.commands_processed >= 17)
     await sync_with_server(server)
-    assert len(host.held) == 32
+    assert (len(host.held), server.connections[0]._session.pending()) == (1000, 17)
     host.release()
-    expected = b"*2\r\n$-1\r\n$-1\r\n" * 20 + b"+PONG\r\n"
+    expected = (b"*1000\r\n" + b"$-1\r\n" * 1000) * 20 + b"+PONG\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert host.submitted == 40
+    assert host.submitted == 20_000
 
 
+@by_key
 async def test_large_replies_lower_the_in_flight_limit(server: Server) -> None:
     """Otherwise the node could buffer 256 MB per client."""
     host = server.host
@@ -480,15 +495,15 @@ async def test_client_list_does_not_show_a_queued_command(server: Server) -> Non
     host = server.host
     host.held_keys.add(b"k")
     reader, writer = await server.connect()
-    writer.write(b"GET k\r\nMGET k\r\n")
+    writer.write(b"GET k\r\nDBSIZE\r\n")
     await eventually_async(lambda: bool(host.held))
     await sync_with_server(server)
     session = server.connections[0]._session
     assert " cmd=get " in session.describe()
     assert " oll=1 " in session.describe()
     host.release()
-    await reader.readexactly(14)
-    assert " cmd=mget " in session.describe()
+    await reader.readexactly(9)
+    assert " cmd=dbsize " in session.describe()
 
 
 async def test_a_continued_scan_doubles_its_page_size(server: Server) -> None:
@@ -707,19 +722,34 @@ async def test_a_half_closed_connection_gets_all_replies_then_closes(server: Ser
     assert await reader.read(-1) == b"+OK\r\n$-1\r\n$1\r\n1\r\n" + b"+PONG\r\n" * 1000
 
 
-async def test_finished_calls_leave_no_reference_cycles(server: Server) -> None:
+@pytest.mark.parametrize("has_transactions", [False, True])
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "SET a 1;GET a;MGET a b;MSET a 1 b 2;INCR a;SET a 1 NX GET",
+        "SET a 1;SET b 1;" * 10,
+        "GET a;GET b;GET c;GET c",
+        "INCR a;GET a;" * 10,
+        "GET a;INCR b;DEL a c;" * 10,
+        "WATCH a b;GET a;MULTI;INCR a;EXEC",
+        "MSETNX a 1 b 2;DBSIZE",
+    ],
+)
+async def test_finished_calls_leave_no_reference_cycles(server: Server, commands: str, has_transactions: bool) -> None:
     """Cycle collection costs CPU time and causes pauses under load."""
+    server.host.has_transactions = has_transactions
     reader, writer = await server.connect()
 
     def count_live_objects() -> int:
-        return sum(type(each) in (Operation, SingleCall, Plan) for each in gc.get_objects())
+        return sum(issubclass(type(each), (Operation, CommandCall, Segment, Batch)) for each in gc.get_objects())
 
     gc.collect()
     before = count_live_objects()
     gc.disable()
     try:
-        writer.write(b"SET a 1\r\nGET a\r\nMGET a b\r\nMSET a 1 b 2\r\nINCR a\r\nSET a 1 NX GET\r\nPING\r\n")
+        writer.write(f"{commands};PING;".replace(";", "\r\n").encode())
         await reader.readuntil(b"+PONG\r\n")
+        server.host.transactions.clear()
         assert count_live_objects() == before
     finally:
         gc.enable()
@@ -762,15 +792,6 @@ async def test_a_lock_release_waits_for_the_writes_it_guards(server: Server, bef
     assert host.values[b"lock"][0] == b"1"
 
 
-@pytest.mark.parametrize("heartbeat", [b"EXPIRE lock 10", b"GETEX lock EX 10"])
-async def test_a_deletion_followed_by_an_expire_still_waits(server: Server, heartbeat: bytes) -> None:
-    server.host.held_keys.add(b"data")
-    reader, writer = await server.connect()
-    writer.write(b"SET quick 1\r\nSET data 1\r\nDEL lock\r\n%b\r\n" % heartbeat)
-    assert await reader.readline() == b"+OK\r\n"
-    assert server.host.submitted == 2
-
-
 @pytest.mark.parametrize(
     ("command", "expires_at"),
     [
@@ -804,6 +825,7 @@ async def test_a_time_to_live_does_not_run_while_its_command_waits(
     assert host.values[b"k"][2] == expires_at
 
 
+@by_key
 async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
     """Without a shared limit, operations in a busy cluster would time out with UNKNOWN."""
     host = server.host
@@ -821,31 +843,6 @@ async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
     for reader, _ in clients:
         assert await reader.readexactly(5 * 300) == b"+OK\r\n" * 300
     assert server.sessions.fair_queue.share == CALLS_SHARED
-
-
-async def test_deletions_run_concurrently_and_block_no_other_key(server: Server) -> None:
-    host = server.host
-    host.held_keys |= {b"first", b"last", *[b"%d" % number for number in range(100)]}
-    reader, writer = await server.connect()
-    writer.write(b"SET first 1\r\n%bSET last 1\r\n" % b"".join(b"DEL %d\r\n" % number for number in range(100)))
-    await eventually_async(lambda: bool(host.held))
-    assert [operation.key for operation in host.held] == [b"first", b"last"]
-    host.answer([host.held.pop(0)])
-    await eventually_async(lambda: len(host.held) == 101)
-    host.release()
-    assert await reader.readexactly(410) == b"+OK\r\n" + b":0\r\n" * 100 + b"+OK\r\n"
-
-
-async def test_a_deletion_followed_by_an_overwrite_does_not_wait(server: Server) -> None:
-    host = server.host
-    host.held_keys |= {b"a", b"b"}
-    reader, writer = await server.connect()
-    writer.write(b"DEL a\r\nSET a 1\r\nDEL b\r\nINCR b\r\nDEL lock\r\n")
-    await eventually_async(lambda: bool(host.held))
-    begun = host.submitted
-    host.release()
-    assert await reader.readexactly(21) == b":0\r\n+OK\r\n:0\r\n:1\r\n:0\r\n"
-    assert begun == 2
 
 
 async def test_one_read_makes_few_copies_of_a_large_value(server: Server) -> None:
@@ -889,12 +886,12 @@ async def test_replies_match_serial_execution_for_any_completion_order(server: S
     most = 0
     async with asyncio.timeout(60):
         while not answers.done():
-            most = max(most, len(host.held))
+            most = max(most, len({each.key for each in host.held if not isinstance(each.reply, tuple)}))
             if keys := [operation.key for operation in host.held]:
                 host.answer([host.held.pop(keys.index(rng.choice(keys)))])
             await asyncio.sleep(0)
     assert answers.result() == expected
-    assert (most == 2) == serial, "serial mode runs one command, of at most two keys"
+    assert (most == 1) == serial, "commands on different keys overlap only in key order"
 
 
 async def send_pipelines(server: Server, clients: int) -> list[asyncio.StreamReader]:
@@ -906,6 +903,7 @@ async def send_pipelines(server: Server, clients: int) -> list[asyncio.StreamRea
     return [reader for reader, _ in readers]
 
 
+@by_key
 async def test_a_single_command_bypasses_the_fair_queue(
     server: Server,
 ) -> None:
@@ -922,6 +920,7 @@ async def test_a_single_command_bypasses_the_fair_queue(
     assert server.host.submitted == 4001
 
 
+@by_key
 async def test_the_fair_queue_advances_without_results(server: Server) -> None:
     server.host.held_keys |= {b"%d/%d" % (number, each) for number in range(20) for each in range(100)}
     await send_pipelines(server, 20)
@@ -940,84 +939,11 @@ def resp(*words: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(words), b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
 
 
-@pytest.mark.parametrize("seed", range(12))
-async def test_the_fast_path_for_get_and_set_matches_the_general_path(server: Server, seed: int) -> None:
-    """Mixed-case names take the general path. Operations, their timing and the replies must match."""
-    host = server.host
-    host.key_bytes_max, host.value_bytes_max = 2, 2
-    server.sessions.serial = seed % 4 == 3
-    others = ("INCR a", "DEL b", "MGET a b", "DBSIZE", "MULTI", "DISCARD", "RESET", "CLIENT REPLY SKIP", "HELLO 9")
-    others += ("SELECT 1", "SELECT 0", "CLIENT ORDER FULL")
-
-    async def transcript(spelled: Callable[[bytes], bytes]) -> list[object]:
-        rng = random.Random(seed)
-        host.values.clear()
-        host.held_keys |= {b"a", b"b", b"c", b"d", b""}  # A scan starts at the empty key.
-        host.stopping = False
-        reader, writer = await server.connect()
-        writer.write(b"PING\r\n")
-        await reader.readline()
-        connection = server.connections[-1]
-        connection._session.protocol = 2 + seed % 2
-        seen: list[object] = []
-        for step in range(150):
-            host.stopping = step > 140
-            data = b""
-            for _ in range(rng.choice((1, 1, 4))):
-                key = rng.choice((b"a", b"b", b"c", b"d", b"a", b"b", b"", b"long"))
-                get, set_ = (spelled(b"GET"), key), (spelled(b"SET"), key, rng.choice((b"1", b"2", b"333")))
-                data += resp(*rng.choice((get, get, set_, set_, rng.choice(others).encode().split())))
-            connection.data_received(data)
-            for _ in range(rng.randrange(3)):
-                await until_quiet()
-                seen.append([(each.kind, each.key, each.argument) for each in host.held])
-                held, host.held = host.held, []
-                host.answer(held)
-            await until_quiet()
-            seen.append(connection._session.last_command)
-        host.release()
-        writer.write_eof()
-        return [*seen, await reader.read()]
-
-    assert await transcript(bytes.upper) == await transcript(bytes.title)
-
-
-async def test_the_in_flight_limit_applies_to_commands_that_arrive_separately(server: Server) -> None:
+@pytest.mark.parametrize("serial", [False, True])
+async def test_the_in_flight_limit_applies_to_commands_that_arrive_separately(server: Server, serial: bool) -> None:
+    server.sessions.serial = serial
     await server.connect()
     await eventually_async(lambda: bool(server.connections))
     for number in range(300):
         server.connections[0].data_received(resp(b"GET", b"%d" % number))
-    assert server.host.submitted == 256
-
-
-async def until_quiet() -> None:
-    """Run the event loop until all work that is not blocked has finished."""
-    for _ in range(30):
-        await asyncio.sleep(0)
-        if not asyncio.get_running_loop()._ready:
-            return
-
-
-@pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"GETEX lock PXAT 1", b"SET lock x PXAT 1"])
-async def test_a_lock_release_by_a_past_expiry_waits_like_a_deletion(server: Server, release: bytes) -> None:
-    server.host.held_keys.add(b"data")
-    reader, writer = await server.connect()
-    writer.write(b"SET quick 1\r\nSET data 1\r\n%b\r\nEXPIRE other 10\r\n" % release)
-    assert await reader.readline() == b"+OK\r\n"
-    assert server.host.submitted == 3
-    server.host.release()
-    assert await reader.readuntil(b"\r\n") == b"+OK\r\n"
-    await eventually_async(lambda: server.host.submitted == 4)
-
-
-async def test_a_finished_job_does_not_keep_its_connection(server: Server) -> None:
-    """While an earlier call is unfinished, the connection still refers to the job."""
-    server.host.held_keys.add(b"k")
-    server.host.has_transactions, server.sessions.executor = True, Executor(InProcessWorker())
-    _, writer = await server.connect()
-    writer.write(b"GET k\r\nMSETNX a 1 b 2\r\n")
-    await eventually_async(lambda: b"a" in server.host.values)
-    call = server.connections[0]._pipeline._calls[1]
-    await eventually_async(lambda: call.reply is not None)
-    assert call.job.target is None
-    server.host.release()
+    assert (server.sessions.commands_processed, server.host.submitted) == (256, 1 if serial else 256)

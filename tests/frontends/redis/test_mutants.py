@@ -6,7 +6,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.operations import GET
 
 PIPELINE = "paxoskv.frontends.redis.pipeline:Pipeline."
-WRITE = "paxoskv.frontends.redis.atomic.batch:JobBatch._write"
+WRITE = "paxoskv.frontends.redis.atomic.batch:_conditional_write"
 SELECT = "After a failed SELECT, no command reaches database 0."
 COMMIT = "A transaction commits only if its key is unchanged."
 WATCHED = "WATCH k;MULTI;{};EXEC"
@@ -15,11 +15,8 @@ SCENARIOS = {
         "select_not_recorded", SELECT, PIPELINE + "_refuse", "select_failed = True", "select_failed = False"
     ): "SELECT 1;FLUSHDB",
     Mutant("select_not_checked", SELECT, PIPELINE + "_admit", "spec.accesses_data", "False"): "SELECT 1;DEL k",
-    Mutant(
-        "select_not_checked_on_fast_path", SELECT, PIPELINE + "_allows_fast_path", "or session.select_failed", ""
-    ): "SELECT 1;SET k 1",
-    Mutant("unconditional_put", COMMIT, WRITE, "read.version, state", "None, state"): WATCHED.format("SET k 1"),
-    Mutant("unconditional_delete", COMMIT, WRITE, ", condition=read.version", ""): WATCHED.format("DEL k"),
+    Mutant("unconditional_put", COMMIT, WRITE, "version, write", "None, write"): WATCHED.format("SET k 1"),
+    Mutant("unconditional_delete", COMMIT, WRITE, ", condition=version", ""): WATCHED.format("DEL k"),
     Mutant(
         "refusal_forgotten",
         "A refused command aborts its transaction.",
