@@ -241,6 +241,20 @@ async def test_only_mget_is_limited_by_the_size_of_the_values(server, host):
     assert counts == [":100", ":100"]
 
 
+async def test_the_values_that_a_batch_holds_count_against_the_output_budget(server, host):
+    budget = host.resources.output_budget
+    budget.bytes_max = 4 << 20
+    host.values |= {b"%d" % number: (bytes(1 << 20), 1, 0) for number in range(4)}
+    host.held_keys.add(b"slow")
+    first = await send(server, "SET slow 1;SET a 1;" * LONG + "STRLEN 0;STRLEN 1;STRLEN 2;STRLEN 3")
+    await eventually_async(lambda: host.transactions)
+    assert budget.used_bytes == 4 << 20
+    assert (await replies_to(server, on_keys("MGET", 4)))[0].startswith("-OVERLOADED")
+    host.release()
+    await first
+    assert budget.used_bytes == 0
+
+
 # Failures (G6).
 
 

@@ -15,6 +15,8 @@ from paxoskv.frontends.redis.atomic.messages import KeyCopy
 _WINDOW: Final = 256
 """Reads in flight. Each may return the largest value."""
 _READ_BYTES_MAX: Final = 64 * 1024 * 1024
+_UNCOUNTED_BYTES: Final = 1024 * 1024
+"""The values of a larger pass count against the output budget, like the replies that are built from them."""
 _TOO_LARGE: Final = Result(
     errors.BadRequest.status, b"the reply exceeds the limit of %d bytes; request fewer keys" % _READ_BYTES_MAX, 0
 )
@@ -65,8 +67,27 @@ class Requests:
     """Sends requests with one client's rights. The host does not count them in its metrics."""
 
     def __init__(self, host: Host, access: Access) -> None:
+        self.presence_keys: set[bytes] = set()
+        """A pass keeps an empty value for those of these keys that exist."""
         self._host = host
         self._access = access
+        self._reserved_bytes = 0
+
+    def release(self) -> None:
+        """Return what the passes have taken from the output budget."""
+        self._host.resources.output_budget.used_bytes -= self._reserved_bytes
+        self._reserved_bytes = 0
+
+    def _reserve(self, size: int) -> None:
+        """Make room for a pass of this size. Raises Failed."""
+        if size > _READ_BYTES_MAX:
+            raise Failed(_TOO_LARGE)
+        if size > max(self._reserved_bytes, _UNCOUNTED_BYTES):
+            budget = self._host.resources.output_budget
+            if (error := budget.check(size - self._reserved_bytes)) is not None:
+                raise Failed(error)
+            budget.used_bytes += size - self._reserved_bytes
+            self._reserved_bytes = size
 
     def execute(self, operations: Sequence[Operation], deadline: float) -> "asyncio.Future[list[Result]]":
         """Run operations concurrently."""
@@ -92,12 +113,11 @@ class Requests:
             }:
                 raise Failed(next(iter(failed.values())), list(failed))
             for get, result in zip(gets, results, strict=True):
-                value = result.value
+                value = b"" if result.value and get.key in self.presence_keys else result.value
                 assert not isinstance(value, int)
                 found[get.key] = Found(KeyCopy(value, result.expires_at, result.version), get.seen(result))
                 size += len(value or b"")
-            if size > _READ_BYTES_MAX:
-                raise Failed(_TOO_LARGE)
+            self._reserve(size)
         return found
 
     async def confirm(self, first: dict[bytes, Found], deadline: float) -> tuple[dict[bytes, Found], list[bytes]]:

@@ -10,6 +10,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.frontends.redis import replies
+from paxoskv.frontends.redis.atomic.job import PresenceGet
 from paxoskv.frontends.redis.backlog import NOT_ARRIVED, Arrival
 from paxoskv.frontends.redis.session import Session
 from paxoskv.transactions.results import KEY_BUSY
@@ -493,8 +494,11 @@ def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], chang
         count += sum([counts(result) for result in results])
         return failed
 
+    def begin(part: Arguments) -> list[Operation]:
+        return [(Operation if changes else PresenceGet)(kind, key) for key in part]
+
     window = WINDOW if changes else reads_per_round(len(keys))
-    return in_windows(keys, each_key(kind), take, lambda protocol: replies.integer(count), window)
+    return in_windows(keys, begin, take, lambda protocol: replies.integer(count), window)
 
 
 def value_of(result: Result) -> bytes | None:
