@@ -85,14 +85,22 @@ def test_an_overtaken_write_fails_with_overloaded(mode):
 
         # The node loses its place, and its second write was on the way before it learned of the first one's refusal.
         layer.admit, layer._blockers.await_turn = lambda operations: operations, await_turn_late
-        writer.send("APPEND log 1")
+        driver, late = node_of(stage, 1).driver, []
+
+        def submit_first(operations):
+            del driver.submit
+            late.extend(operations[1:])
+            driver.submit(operations[:1])
+
+        driver.submit = submit_first
+        writer.writer.write(b"APPEND log 1\r\nAPPEND log 2\r\n")
         await asyncio.sleep(0.02)
         layer._probes.is_progressing = lambda *arguments: False
         release()
         await locker.read()
         assert await locker.transact("APPEND log y", "SET other y") == [2, "+OK"]
         await asyncio.sleep(0.02)
-        writer.send("APPEND log 2")
+        node_of(stage, 1).context.loop.call_soon(driver.submit, late)
         assert (await writer.read()).startswith("-OVERLOADED a later write overtook this one")
         assert await writer.read() == 3
         assert await writer("GET log") == ["xy2"]
@@ -144,7 +152,7 @@ def test_an_interrupted_exec_leaves_no_lock_or_task(mode, interruption):
         assert await observer("MGET a b") == [[None if interruption == "stuck worker" else "1"] * 2]
         assert counters["locked_reads"] == locked_reads
         jobs = node.clients.redis.executor
-        assert not any([jobs._tasks, jobs._multi_key_queues, jobs._queued_bytes, node.driver.transactions.in_flight])
+        assert not any([jobs._tasks, *jobs._queues.values(), jobs._queued_bytes, node.driver.transactions.in_flight])
 
     run_with_clients(script, mode)
 
@@ -290,7 +298,7 @@ def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quoru
 
     async def script(_stage, *clients):
         await clients[0]("MSET a 0 b 0 c 0")
-        monkeypatch.setattr("paxoskv.frontends.redis.order.OPERATION_S_MAX", 0.02)
+        monkeypatch.setattr("paxoskv.frontends.redis.pipeline.OPERATION_S_MAX", 0.02)
         monkeypatch.setattr("paxoskv.frontends.redis.atomic.batch._GRACE_S", 0.0)
         await asyncio.gather(*map(write, clients))
 
@@ -301,7 +309,7 @@ def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quoru
 EXPIRY_KEPT = Mutant(
     "expired_value_kept",
     "A transaction deletes the values that it has treated as expired.",
-    "paxoskv.frontends.redis.atomic.batch:JobBatch._evaluate",
+    "paxoskv.frontends.redis.atomic.batch:Batch._evaluate",
     "deletions | response.writes",
     "response.writes",
 )
