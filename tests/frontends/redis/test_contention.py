@@ -223,6 +223,7 @@ def test_msets_wait_for_their_turn_without_timing_out(monkeypatch):
         assert replies == [["+OK"]] * 5
 
     monkeypatch.setattr(executor, "_WINDOW_KEYS", 2)
+    monkeypatch.setattr(executor, "_SMALL_KEYS_MAX", 1)
     run_with_clients(script, via=(1,) * 5)
 
 
