@@ -197,6 +197,12 @@ async def test_the_calls_that_a_batch_gives_back_run_once_and_in_order(server, h
     assert len(host.transactions) > 1
 
 
+async def test_a_batch_of_reads_returns_all_the_large_values_that_it_has_read(server, host):
+    host.values |= {b"%d" % number: (b"x" * 200_000, 1, 0) for number in range(LONG)}
+    assert len(await replies_to(server, ";".join([f"GET {number}" for number in range(LONG)]))) == 2 * LONG
+    assert host.submitted == 2 * LONG
+
+
 async def test_an_error_in_a_batch_is_only_that_commands_reply(server, host):
     replies = await replies_to(server, "SET text x;" + "INCR a;INCR text;" * LONG)
     assert replies[1::2] == [f":{count + 1}" for count in range(LONG)]

@@ -77,7 +77,7 @@ class Draft:
         self._relative_expiries: set[int] = set()
         """The expiry times that commands have computed from a TTL. RENAME and COPY can take them to other keys."""
 
-    def respond(self, must_stop: Callable[[], bool] = bool) -> Response:
+    def respond(self, must_stop: Callable[[], bool] = bool, extra_bytes: int = 0) -> Response:
         """Evaluate the programs in order, each on the state that the previous one left. Evaluate at least one."""
         finished: list[Reply] = []
         size = 0
@@ -90,7 +90,7 @@ class Draft:
                 size += len(reply)
             elif errors.BY_STATUS[reply.status].retryable:
                 break  # The connection refuses the writes behind such a failure.
-            if must_stop() or size > _BATCH_REPLY_BYTES:
+            if must_stop() or size > _BATCH_REPLY_BYTES + extra_bytes:
                 break
         writes = {key: Write(each.value, each.expires_at) for key, each in self.states.items() if each.version is None}
         lifetimes_ms = {
