@@ -10,10 +10,10 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.frontends.redis import replies
+from paxoskv.frontends.redis.atomic.job import PresenceGet
 from paxoskv.frontends.redis.backlog import NOT_ARRIVED, Arrival
 from paxoskv.frontends.redis.session import Session
 from paxoskv.transactions.results import KEY_BUSY
-from paxoskv.wire.net.pauses import ABANDONED
 
 Arguments = list[bytes]
 """A command's arguments, without its name."""
@@ -211,10 +211,10 @@ class Command:
             "read": "readonly" in flags and not self.has_movable_keys,
             "write": "write" in flags,
             "string": self.group == "string",
-            "admin": "admin" in flags,
+            "admin": "admin" in flags or self.name == "role",
             "fast": "fast" in flags,
             "slow": "fast" not in flags,
-            "dangerous": "admin" in flags or self.name in ("flushall", "flushdb", "info", "keys"),
+            "dangerous": "admin" in flags or self.name in ("flushall", "flushdb", "info", "keys", "role"),
             "scripting": self.group == "scripting" and self.name not in ("script", "function"),
             "transaction": self.group == "transactions",
             "connection": (self.group == "connection" or parent in ("command", "readonly", "readwrite"))
@@ -253,14 +253,24 @@ def command(
 
 
 def container(
-    name: str, group: str, since: str, summary: str, help_since: str = "5.0.0", default: Handler | None = None
+    name: str,
+    group: str,
+    since: str,
+    summary: str,
+    help_since: str = "5.0.0",
+    default: Handler | None = None,
+    check: Callable[[Session], object] = bool,
 ) -> None:
-    """Register a command with subcommands, and its HELP. `default` handles a call without a subcommand."""
+    """Register a command with subcommands, and its HELP.
+
+    `default` handles a call without a subcommand. `check` raises CommandError if the host does not offer the command.
+    """
 
     def require_subcommand(session: Session, arguments: Arguments) -> bytes:
         raise CommandError(arity_error(name))
 
     def help_(session: Session, arguments: Arguments) -> bytes:
+        check(session)
         lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
         subcommands = TABLE[name].subcommands
         for each, found in [*[*subcommands.items()][1:], ("help", subcommands["help"])]:
@@ -366,12 +376,13 @@ def check_flush_mode(arguments: Arguments, error_text: str) -> None:
 
 _CODES: Final = {
     errors.Overloaded.status: "OVERLOADED",
-    errors.ShuttingDown.status: "OVERLOADED",
     errors.Unavailable.status: "UNAVAILABLE",
+    errors.ShuttingDown.status: "UNAVAILABLE",
     errors.OutcomeUnknown.status: "UNKNOWN",
     errors.AuthenticationFailed.status: "NOAUTH",
     errors.PermissionDenied.status: "NOPERM",
 }
+"""After Redis' own codes for the first three, libraries resend a whole pipeline, whose other commands may have run."""
 
 
 def failure(result: Result) -> bytes | None:
@@ -380,8 +391,8 @@ def failure(result: Result) -> bytes | None:
         return None
     if result.status == errors.ValueUnavailable.status:  # Only a gateway resends writes, and so can lose a result.
         return replies.error("UNKNOWN the command took effect once, but a node failed and its reply was not kept")
-    # These two have the status of a missing quorum, but only one key is affected.
-    code = "OVERLOADED" if result is KEY_BUSY or result is ABANDONED else _CODES.get(result.status, "ERR")
+    # A busy key has the status of a missing quorum, but the cluster is available.
+    code = "OVERLOADED" if result is KEY_BUSY else _CODES.get(result.status, "ERR")
     return replies.error(f"{code} {_reason(result)}")
 
 
@@ -493,8 +504,11 @@ def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], chang
         count += sum([counts(result) for result in results])
         return failed
 
+    def begin(part: Arguments) -> list[Operation]:
+        return [(Operation if changes else PresenceGet)(kind, key) for key in part]
+
     window = WINDOW if changes else reads_per_round(len(keys))
-    return in_windows(keys, each_key(kind), take, lambda protocol: replies.integer(count), window)
+    return in_windows(keys, begin, take, lambda protocol: replies.integer(count), window)
 
 
 def value_of(result: Result) -> bytes | None:
