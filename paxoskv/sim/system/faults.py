@@ -186,7 +186,7 @@ class Nemesis:
         await self._separate([coordinator.host.address], rng.choice((servers, clients)), seconds)
 
     async def slow_coordinators(self, rng: random.Random, seconds: float) -> None:
-        """Again and again, delay all that a node sends from some point of a transaction on, while the others are fast."""
+        """Again and again, delay what a node sends at some point of a transaction, while the others are fast."""
         world, scenario = self._world, self._world.scenario
         ends_at, round_s = world.scheduler.now + seconds, 2 * scenario.latency_s + scenario.disk_s
 
@@ -195,12 +195,13 @@ class Nemesis:
 
         while await world.wait_until(busy, ends_at - world.scheduler.now, max(round_s / 2, seconds / _POLLS_MAX)):
             source = rng.choice(busy()).host.address
-            await asyncio.sleep(2 * round_s * rng.random())
+            await asyncio.sleep(round_s * (1 + 3 * rng.random()))
             self._network.uneven = {(source, each.host.address): _SLOW_ROUND_S for each in self._cluster.servers}
             try:
-                await asyncio.sleep(_SLOW_ROUND_S * rng.choice((0.2, 2)))
+                await asyncio.sleep(round_s)
             finally:
                 self._network.uneven = {}
+            await asyncio.sleep(_SLOW_ROUND_S)  # Later segments wait behind the delayed ones.
 
     # Gateways.
 

@@ -29,8 +29,8 @@ _PREFIX: Final = b"pipe/"
 _BUDGET: Final = 1000
 _OPERATIONS_PER_ROUND: Final = 15
 _ROUND_S_MAX: Final = 10.0
-_KEY_ORDER_SHARE: Final = 0.2
-_TWO_WRITERS_SHARE: Final = 0.3
+_KEY_ORDER_SHARE: Final = 0.3
+_TWO_WRITERS_SHARE: Final = 0.4
 _WRITES_PER_CLIENT: Final = {"register": 3, "log": 12, "counter": 12}
 _SHARES_PER_KEY: Final = 4
 """A key takes the writes of this many clients. That keeps a counter exact in Lua, whose numbers have 53 bits."""
@@ -94,7 +94,9 @@ class _Role(NamedTuple):
     shape: _Shape
     pause_s: float
     """The mean time for which it waits before it sends a pipeline."""
+    slots: Sequence[_Slot]
     writable: Sequence[_Slot]
+    has_key_order: bool = False
 
 
 class _Round(NamedTuple):
@@ -105,10 +107,14 @@ class _Round(NamedTuple):
 def _draw_roles(rng: random.Random, count: int, slots: Sequence[_Slot]) -> list[_Role]:
     if rng.random() >= _TWO_WRITERS_SHARE:
         shapes = rng.choices(list(_SHAPES), list(_SHAPES.values()), k=count)
-        return [_Role(rng.choice(_MIXES), shape, rng.choice((0, 0, 0.01)), slots) for shape in shapes]
-    mix, batches = ("GET", "GET", "SET"), _Shape(96, 24)
-    roles = [_Role(mix, batches, 0.01, slots[:1]), _Role(mix, rng.choice((batches, _Shape(24, 3))), 0.02, slots[1:2])]
-    roles += [_Role(_READS, _Shape(24, 2), 0.01, ())] * (count - 2)
+        return [
+            _Role(rng.choice(_MIXES), shape, rng.choice((0, 0, 0.01)), slots, slots, rng.random() < _KEY_ORDER_SHARE)
+            for shape in shapes
+        ]
+    pair, mix = slots[:2], ("GET", "GET", "SET")
+    batcher = _Role(mix, _Shape(128, 32), 0.01, pair, pair[:1])
+    rival = rng.choice((_Role(mix, _Shape(48, 3), 0.01, pair, pair[1:]),) * 2 + (batcher._replace(writable=pair[1:]),))
+    roles = [batcher, rival, *[_Role(_READS, _Shape(24, 2), 0.015, pair, ())] * (count - 2)]
     return rng.sample(roles, count)
 
 
@@ -196,7 +202,7 @@ class _Commands:
     def draw(self, is_watching: bool) -> tuple[str, list[Command]]:
         """Return the form and the commands of a call."""
         rng = self._rng
-        self._free = rng.sample(list(self._generations), len(self._generations))
+        self._free = rng.sample(self._role.slots, len(self._role.slots))
         name = "MULTI" if is_watching and rng.random() < 0.3 else rng.choice(self._role.mix)
         if name not in ("MULTI", "EVAL"):
             return "", self._draw_command("GET" if is_watching and name == "WATCH" else name)
@@ -283,7 +289,7 @@ class PipeliningClient(RedisProcess):
     async def _run_round(self, name: str, role: _Role, commands: _Commands) -> None:
         rng, transport = self._rng, self._writer.transport
         assert isinstance(transport, Transport)
-        connection = _Connection(name, transport.peer, rng.random() < _KEY_ORDER_SHARE)
+        connection = _Connection(name, transport.peer, role.has_key_order)
         self._shared.connections.append(connection)
         if connection.has_key_order:
             self._writer.write(data := encode([b"CLIENT", b"ORDER", b"KEY"]))

@@ -138,7 +138,11 @@ MUTANTS = [
     ),
     (
         Mutant(
-            "a line is a stack", "G1", "paxoskv.frontends.redis.order:Order.add", "waiting.append(", "waiting.appendleft("
+            "a line is a stack",
+            "G1",
+            "paxoskv.frontends.redis.order:Order.add",
+            "waiting.append(",
+            "waiting.appendleft(",
         ),
         "order",
         0,

@@ -256,7 +256,7 @@ TRANSACTION_CASES = [
         (
             "a read ignores the anchor's decision (X8)",
             "transactions.reads:Reads._read_through",
-            ("if not anchor_lock.decision:", "if True:"),
+            ("write is None or name != lock.name", "True"),
             ("illegal",),
             lambda scenario: scenario.nodes == 3,
             "raft",
@@ -477,7 +477,12 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"frontends.redis.atomic.batch:_conditional_write": ("write = response", "version = None\n    write = response")},
+        {
+            "frontends.redis.atomic.batch:_conditional_write": (
+                "write = response",
+                "version = None\n    write = response",
+            )
+        },
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),
