@@ -4,8 +4,11 @@ The clients work in rounds that begin at the same moment, because calls that are
 All use the same few keys. After a few writes a client replaces a key with its next *generation*, which keeps the
 check cheap and supplies absent keys.
 
-Most rounds are a free mix. In those, a batch mostly finds that the keys it has read have changed, and locks them. So the
-other rounds have only two writers, each with a key of its own, and batches commit there on the strength of their checks.
+Half of the rounds are a free mix. The others make two rare situations common:
+
+- Two writers each have a key of their own. Their batches then commit on the strength of their checks, whereas in a free
+  mix they mostly find that a key has changed, and lock it.
+- One client keeps setting and deleting a key, which the others watch.
 """
 
 import asyncio
@@ -30,7 +33,8 @@ _BUDGET: Final = 1000
 _OPERATIONS_PER_ROUND: Final = 15
 _ROUND_S_MAX: Final = 10.0
 _KEY_ORDER_SHARE: Final = 0.3
-_TWO_WRITERS_SHARE: Final = 0.4
+_TWO_WRITERS_SHARE: Final = 0.35
+_WATCHERS_SHARE: Final = 0.15
 _WRITES_PER_CLIENT: Final = {"register": 3, "log": 12, "counter": 12}
 _SHARES_PER_KEY: Final = 4
 """A key takes the writes of this many clients. That keeps a counter exact in Lua, whose numbers have 53 bits."""
@@ -105,16 +109,21 @@ class _Round(NamedTuple):
 
 
 def _draw_roles(rng: random.Random, count: int, slots: Sequence[_Slot]) -> list[_Role]:
-    if rng.random() >= _TWO_WRITERS_SHARE:
-        shapes = rng.choices(list(_SHAPES), list(_SHAPES.values()), k=count)
-        return [
+    share, pair = rng.random(), slots[:2]
+    if share < _TWO_WRITERS_SHARE:
+        mix = ("GET", "GET", "SET")
+        batcher = _Role(mix, _Shape(128, 32), 0.01, pair, pair[:1])
+        rival = _Role(mix, _Shape(48, 3), 0.01, pair, pair[1:])
+        roles = [batcher, rng.choice((rival, rival, batcher._replace(writable=pair[1:])))]
+        roles += [_Role(_READS, _Shape(24, 2), 0.015, pair, ())] * (count - 2)
+    elif share > 1 - _WATCHERS_SHARE:
+        roles = [_Role(("SET", "DEL", "DEL"), _Shape(30, 3), 0.01, pair, pair[:1])]
+        roles += [_Role(("WATCH",), _Shape(16, 1), 0.005, pair, pair[1:])] * (count - 1)
+    else:
+        roles = [
             _Role(rng.choice(_MIXES), shape, rng.choice((0, 0, 0.01)), slots, slots, rng.random() < _KEY_ORDER_SHARE)
-            for shape in shapes
+            for shape in rng.choices(list(_SHAPES), list(_SHAPES.values()), k=count)
         ]
-    pair, mix = slots[:2], ("GET", "GET", "SET")
-    batcher = _Role(mix, _Shape(128, 32), 0.01, pair, pair[:1])
-    rival = rng.choice((_Role(mix, _Shape(48, 3), 0.01, pair, pair[1:]),) * 2 + (batcher._replace(writable=pair[1:]),))
-    roles = [batcher, rival, *[_Role(_READS, _Shape(24, 2), 0.015, pair, ())] * (count - 2)]
     return rng.sample(roles, count)
 
 

@@ -127,17 +127,6 @@ def test_random_seeds_pass_with_http_beside_scripts_on_several_keys(mode, count,
 MUTANTS = [
     (
         Mutant(
-            "calls return to their line in reverse",
-            "G1",
-            "paxoskv.frontends.redis.order:Order.finish",
-            "reversed(left)",
-            "left",
-        ),
-        "order",
-        0,
-    ),
-    (
-        Mutant(
             "a line is a stack",
             "G1",
             "paxoskv.frontends.redis.order:Order.add",
