@@ -53,7 +53,8 @@ def read_again(
     while (start := len(found)) < len(keys):
         gets = [StampedGet(key, deadline) for key in keys[start : start + window]]
         size = 0
-        for get, result in zip(gets, (yield from services.reads.read_for_checks(gets, locked)), strict=True):
+        results = yield from services.reads.read_for_checks(gets, locked)
+        for get, result in zip(gets, results, strict=True):
             if result is None:
                 found[get.key] = None
             elif is_error(result):

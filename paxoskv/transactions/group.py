@@ -206,7 +206,7 @@ class GroupCommit:
         return Outcome(OK, b"", draft.writes, draft.receipts)
 
     def _include(self, member: Member, outcome: Outcome, draft: "_Draft") -> None:
-        """The order of these calls is the members' serial order, also for those that were evaluated earlier."""
+        """Make a member the next in the group's serial order. Others may have been included during its evaluation."""
         if draft.has_written_any(member.transaction.checks):  # X31
             _CHECKS_WRITTEN_KEY.hit()
             outcome = checks.FAILED_CHECK

@@ -129,7 +129,8 @@ class Reads:
             unfinished.remove(position)
             scheduler.wake(task)
 
-        for get, first in zip(gets, (yield from scheduler.execute_all(gets)), strict=True):
+        firsts = yield from scheduler.execute_all(gets)
+        for get, first in zip(gets, firsts, strict=True):
             guard, result = guards.split(first) if get.key in locked else self._split(get.key, first)
             if guard.lock is not None and get.key not in locked:
                 unfinished.add(len(results))
@@ -141,7 +142,7 @@ class Reads:
         return results
 
     def _has_expired(self, value: Result) -> bool:
-        """A locked value cannot be deleted yet, and only its deletion makes it absent for all clocks (X16)."""
+        # A locked value cannot be deleted yet, and only its deletion makes it absent for all clocks (X16).
         return not is_error(value) and 0 != value.expires_at <= self._scheduler.wall_ms
 
     def _read_through(

@@ -60,7 +60,8 @@ def _read_quiet(services: Services, keys: tuple[bytes, ...], deadline: float) ->
     size = 0
     while (start := len(found)) < len(keys):
         gets = [StampedGet(key, deadline) for key in keys[start : start + read_window(start, size)]]
-        for get, each in zip(gets, (yield from services.scheduler.execute_all(gets)), strict=True):
+        results = yield from services.scheduler.execute_all(gets)
+        for get, each in zip(gets, results, strict=True):
             guarded, result = guard.split(each)
             if is_error(result):
                 return result

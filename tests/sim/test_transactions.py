@@ -23,6 +23,11 @@ from . import transaction_mutants
 
 MODES = ("paxos", "raft")
 RUNS_MAX = 150
+# In ordinary runs, transactions with checks seldom meet each other.
+CROWDED_CHECKS = (
+    *("operations=100", "checks=1", "transactions=1", "clients=6", "keys=2", "workload=append", "expiring=0"),
+    *("faults=", "crowding=0.7", "bursts=0.7"),
+)
 
 
 def configure(mode, seed, **options):
@@ -36,6 +41,7 @@ def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
         unreached.remove("commit in doubt is repeated")  # Rare here. In Raft, snapshots lose results.
     for seed in range(RUNS_MAX):
         changes = ("log_bytes=50",) if mode == "raft" and seed > 3 else ()
+        changes += CROWDED_CHECKS if seed == 0 else ()
         report = run.simulate(configure(mode, seed, changes=changes, swarm=seed % 4 == 1, moves=seed == 3))
         assert report.failure is None, f"seed {seed}"
         unreached = {name for name in unreached if not report.marks[name]}

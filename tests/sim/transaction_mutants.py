@@ -206,12 +206,18 @@ _CHECKS = (
     ),
 )
 _STRAGGLERS = ("straggle=0.1", "in_order=false", "crowding=0")
+# Other calls must fit between a check and its Commit, which must not be so late that it is aborted.
+_LATE_COMMITS = (
+    *(*_CHECKS, *_STRAGGLERS, "straggle_times=40", "operations=200", "think_s=0", "election_s=1"),
+    *("delay_s_min=0.0001", "delay_s_max=0.0003", "commit_s_min=0.0001", "commit_s_max=0.0002"),
+    *("scanners=0", "watchers=0", "log_bytes=33554432", "bursts=0", "hot=0", "retryable=0"),
+)
 
 # Overrides for mutants that default runs need many seeds for.
 CHANGES = {
     "checks precede the locks": (*_CHECKS, *_STRAGGLERS, "transactions=0.5", "reads=0.6"),
-    "read ignores a marked lock": (*_CHECKS, *_STRAGGLERS, "transactions=0.4", "reads=0.7"),
-    "check ignores a marked lock": (*_CHECKS, "transactions=1", "crowding=0"),
+    "read ignores a marked lock": (*_LATE_COMMITS, "transactions=0.3", "reads=0.6"),
+    "check ignores a marked lock": (*_LATE_COMMITS, "transactions=1", "clients=3", "sticky=0"),
     "member's check misses an earlier member's write": (*_CHECKS, "transactions=1", "crowding=1", "bursts=1"),
     _SWEEP_NEEDS_CHECKPOINT.name: ("sweeps=true", "expiring=0", "journal_bytes=16777216", "cache_bytes=16777216"),
     "recovery skips the anchor": (

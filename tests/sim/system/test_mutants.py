@@ -263,7 +263,7 @@ TRANSACTION_CASES = [
         (
             "a read ignores the anchor's decision (X8)",
             "transactions.reads:Reads._read_through",
-            ("if not anchor_lock.decision:", "if True:"),
+            ("if write is None or name != lock.name:", "if True:"),
             ("illegal",),
             lambda scenario: scenario.nodes == 3,
             "raft",
