@@ -54,9 +54,9 @@ def early(tmp_path_factory):
 
 
 def test_a_gateway_without_its_cluster_gives_definite_errors_and_serves_once_that_is_up(early):
-    for error in early.redis_errors:
+    for error, words in zip(early.redis_errors, ["no node could be reached", "was not sent"], strict=True):
         assert str(error).startswith("UNAVAILABLE ")
-        assert "no node could be reached" in str(error)
+        assert words in str(error)
     for reply in early.http_errors:
         assert reply.error == (503, "unavailable", True)
         assert "no node could be reached" in reply.json["message"]
