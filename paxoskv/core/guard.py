@@ -163,6 +163,15 @@ def split(result: Result) -> tuple[Guard, Result]:
     return decode(packed[_LENGTH_BYTES:end]), stored
 
 
+def without_value(result: Result) -> Result:
+    """Return the result of a get with an empty value in place of the stored one. It keeps any guard."""
+    packed = result.value
+    if type(packed) is not bytes or result.status not in (OK, LOCKED):
+        return result
+    end = _LENGTH_BYTES + int.from_bytes(packed[:_LENGTH_BYTES]) if result.status == LOCKED else 0
+    return Result(result.status, packed[:end], result.version, result.expires_at)
+
+
 def granted(result: Result) -> tuple[int, bytes | None]:
     """Return the lock's name and the key's value after an Acquire. A value that was not asked for is empty."""
     packed = result.value

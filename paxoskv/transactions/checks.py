@@ -16,14 +16,14 @@ from paxoskv.core import transaction as requests
 from paxoskv.core.operations import CONDITION_FAILED
 from paxoskv.core.results import Result
 from paxoskv.core.stamps import Seen, Stamp, StampedGet, is_unchanged
-from paxoskv.core.transaction import READ_BYTES_MAX, Answer
+from paxoskv.core.transaction import Answer
+from paxoskv.transactions.attempt import round_keys_max
 from paxoskv.transactions.results import definite, is_error
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction
 
 FAILED_CHECK: Final = Outcome(CONDITION_FAILED, requests.encode(Answer([], has_failed_check=True)))
-_ROUND_KEYS_MAX: Final = 256
 
 Found = Mapping[bytes, Seen | Result | None]
 """What the second read of each key has found, or its error. None matches no check."""
@@ -47,12 +47,11 @@ def read_checked(
 def read_again(
     services: Services, keys: list[bytes], locked: Collection[bytes], deadline: float
 ) -> Routine[dict[bytes, Seen | Result | None]]:
-    """Read keys without waiting for any lock (X30). No value is kept beyond its round."""
+    """Read keys without waiting for any lock (X30). Their values are dropped as they arrive."""
     found: dict[bytes, Seen | Result | None] = {}
-    window = _ROUND_KEYS_MAX
+    window = round_keys_max(services.value_bytes_max)
     while (start := len(found)) < len(keys):
         gets = [StampedGet(key, deadline) for key in keys[start : start + window]]
-        size = 0
         results = yield from services.reads.read_for_checks(gets, locked)
         for get, result in zip(gets, results, strict=True):
             if result is None:
@@ -61,8 +60,6 @@ def read_again(
                 found[get.key] = definite(result)
             else:
                 found[get.key] = get.seen(result)
-                size += len(result.value) if type(result.value) is bytes else 0
-        window = min(READ_BYTES_MAX * len(gets) // (size + 1) + 1, _ROUND_KEYS_MAX)
     return found
 
 

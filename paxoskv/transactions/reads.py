@@ -43,6 +43,9 @@ class _Undecided(Enum):
 # A healthy transaction is decided within a few rounds, long before a probe would tell. So a waiting read first polls
 # the anchor, with these pauses in between.
 _POLL_PAUSES_S: Final = (0.0, 0.0, 0.0, 0.0005, 0.001, 0.002)
+# How long a check tries to read the anchor of another transaction's lock.
+_ANCHOR_S_MIN: Final = 0.025
+_ANCHOR_ROUNDS: Final = 16
 _DELETED: Final = Result(OK, None, 0)
 """The result for a key that a decision deletes."""
 
@@ -114,9 +117,9 @@ class Reads:
             first, has_waited = None, True
 
     def read_for_checks(self, gets: Sequence[StampedGet], locked: Collection[bytes]) -> Routine[list[Result | None]]:
-        """Return the keys' committed values, or None for those that a get would have to wait for (X30).
+        """Return the keys' committed versions, or None for those that a get would have to wait for (X30).
 
-        The caller's own locks are on the keys in `locked`, whose stored values therefore count.
+        The caller's own locks are on the keys in `locked`, whose stored versions therefore count.
         """
         scheduler, task = self._scheduler, self._scheduler.current
         results: list[Result | None] = []
@@ -124,12 +127,16 @@ class Reads:
 
         def finish(position: int, lock: Lock, stored: Result) -> Routine[None]:
             undecided = _Undecided.GIVE_UP if lock.is_marked else _Undecided.IGNORE
-            value = yield from self._read_through(gets[position], lock, stored, undecided)
-            results[position] = None if value is None or self._has_expired(value) else value
+            # The lock's anchor may be in a failed shard that the other members of the caller's group do not need.
+            get, patience_s = gets[position], max(_ANCHOR_S_MIN, _ANCHOR_ROUNDS * scheduler.latency_s)
+            get.deadline = min(get.deadline, scheduler.now + patience_s)
+            value = yield from self._read_through(get, lock, stored, undecided)
+            is_known = value is not None and not is_error(value) and not self._has_expired(value)
+            results[position] = guards.without_value(value) if value is not None and is_known else None
             unfinished.remove(position)
             scheduler.wake(task)
 
-        firsts = yield from scheduler.execute_all(gets)
+        firsts = yield from scheduler.execute_all(gets, False)
         for get, first in zip(gets, firsts, strict=True):
             guard, result = guards.split(first) if get.key in locked else self._split(get.key, first)
             if guard.lock is not None and get.key not in locked:

@@ -57,7 +57,7 @@ class Recovery:
         releases: dict[bytes, GuardOperation] = {key: Release(lock.name)} if lock.anchor else {}
         for start in range(0, len(next_keys), _READS_MAX):
             gets = [Operation(GET, each, deadline=deadline) for each in next_keys[start : start + _READS_MAX]]
-            for get, result in zip(gets, (yield from self._scheduler.execute_all(gets)), strict=True):
+            for get, result in zip(gets, (yield from self._scheduler.execute_all(gets, False)), strict=True):
                 other = guard.split(result)[0].lock
                 if other is not None and (other.anchor, other.anchor_name) == (anchor, name):
                     releases[get.key] = Release(other.name)

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from typing import Final, TypeVar
 
+from paxoskv.core.guard import without_value
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 
@@ -55,10 +56,11 @@ class Task:
 class PendingResults:
     """The `reply` of operations that one task waits for."""
 
-    __slots__ = ("results", "size", "task")
+    __slots__ = ("keeps_values", "results", "size", "task")
 
-    def __init__(self, task: Task, size: int) -> None:
+    def __init__(self, task: Task, size: int, keeps_values: bool) -> None:
         self.task = task
+        self.keeps_values = keeps_values
         self.size = size
         self.results: dict[Operation, Result] = {}
 
@@ -163,12 +165,15 @@ class Scheduler:
         while self.now < until:
             yield until
 
-    def execute_all(self, operations: Sequence[Operation]) -> Routine[list[Result]]:
-        """Submit operations together, and wait for all results. Their deadlines bound the wait."""
+    def execute_all(self, operations: Sequence[Operation], keeps_values: bool = True) -> Routine[list[Result]]:
+        """Submit operations together, and wait for all results. Their deadlines bound the wait.
+
+        Without `keeps_values`, they must be gets. Their values then take no memory while the slowest is waited for.
+        """
         if not operations:
             return []
         task, began = self.current, self.now
-        pending = PendingResults(task, len(operations))
+        pending = PendingResults(task, len(operations), keeps_values)
         for operation in operations:
             operation.reply = pending
         self.operations += operations
@@ -187,7 +192,7 @@ class Scheduler:
 
     def record_result(self, pending: PendingResults, operation: Operation, result: Result) -> None:
         """Take the engine's answer to an operation of the layer."""
-        pending.results[operation] = result
+        pending.results[operation] = result if pending.keeps_values else without_value(result)
         if len(pending.results) == pending.size:
             self.wake(pending.task)
 

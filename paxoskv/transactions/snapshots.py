@@ -5,7 +5,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.stamps import Seen, StampedGet, is_unchanged
 from paxoskv.core.transaction import READ_BYTES_MAX
 from paxoskv.transactions import checks
-from paxoskv.transactions.attempt import read_window
+from paxoskv.transactions.attempt import read_window, round_keys_max
 from paxoskv.transactions.results import OVERLOADED, definite, is_error, result_of
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
@@ -59,7 +59,8 @@ def _read_quiet(services: Services, keys: tuple[bytes, ...], deadline: float) ->
     found: _Pass = []
     size = 0
     while (start := len(found)) < len(keys):
-        gets = [StampedGet(key, deadline) for key in keys[start : start + read_window(start, size)]]
+        window = min(read_window(start, size), round_keys_max(services.value_bytes_max))
+        gets = [StampedGet(key, deadline) for key in keys[start : start + window]]
         results = yield from services.scheduler.execute_all(gets)
         for get, each in zip(gets, results, strict=True):
             guarded, result = guard.split(each)

@@ -5,7 +5,7 @@ import pytest
 from harness.rules import Rules
 from harness.transactions import ROUND_TRIP_S, TIMEOUT_S, UNAVAILABLE, Call, World, check, get, incr, put
 
-from paxoskv.core import guard, guard_operations, transaction
+from paxoskv.core import features, guard, guard_operations, transaction
 from paxoskv.core.guard_operations import Acquire, Commit, Release
 from paxoskv.core.operations import ABSENT, CONDITION_FAILED, DELETE, EXPIRE, GET, NOT_AN_INTEGER, OK, PUT
 from paxoskv.core.retry import ID_REUSED, as_resend
@@ -434,6 +434,50 @@ def test_without_a_mark_or_checks_the_encodings_are_those_of_earlier_releases():
     guard.check(pack([[7, 1, 0, A, 5, b"", True], []]))
     with pytest.raises(ValueError, match="not a guard"):
         guard.check(pack([[7, 1, 0, A, 5, b"", False], []]))
+
+
+def hang(world, key):
+    """Have each further operation on a key time out, as when its shard has no quorum."""
+    enqueue = world.enqueue
+
+    def fail(step):
+        world.unreachable.add((step.node, key))
+        world.complete(step)
+
+    def enqueue_and_hold(node, operations):
+        enqueue(node, operations)
+        for step in world.steps:
+            if step.operation.key == key and not step.is_intercepted:
+                step.is_intercepted = True
+                world.after(max(step.operation.deadline - world.now, 0), lambda step=step: fail(step))
+
+    world.enqueue = enqueue_and_hold
+
+
+@catches("X30", "check_waits_for_anchor", READS + "read_for_checks", "scheduler.now + patience_s", "NEVER")
+def test_a_check_whose_key_has_a_lock_with_a_lost_anchor_does_not_hold_up_its_group():
+    world = World(y=b"0")
+    for node in world.nodes.values():
+        node.layer.use_features(features.ALL)
+    checks = read(world, Y)
+    world.begin(2, put(A, b"1"), put(Y, b"1"))
+    world.intercept(2, Commit)
+    hang(world, A)
+    began = world.now
+    checking, other = world.begin(1, put(X, b"1"), checks=checks), world.begin(1, put(b"p", b"1"), put(b"q", b"1"))
+    world.wait(checking, other)
+    assert (has_failed(checking), other.status) == (True, OK)
+    assert world.now - began < 0.1
+
+
+def test_checks_keep_no_values_while_they_wait_for_the_slowest_key():
+    world = World(a=bytes(1000), y=b"0")
+    checks = read(world, A, Y)
+    hang(world, Y)
+    world.begin(1, put(X, b"1"), checks=checks)
+    world.run(0.05)
+    [pending] = [step.operation.reply for step in world.steps if step.operation.key == Y]
+    assert [result.value for result in pending.results.values()] == [b""]
 
 
 test_each_mutant_is_caught = rules.mutant_test()

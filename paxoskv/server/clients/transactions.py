@@ -1,5 +1,7 @@
 """Checks a native client's transaction before the layer takes its first lock."""
 
+from msgspec.structs import replace
+
 from paxoskv.core import errors, transaction
 from paxoskv.core.context import TIME_UNKNOWN
 from paxoskv.core.operations import GET, KINDS, PUT, Operation
@@ -45,6 +47,8 @@ def admit_transaction(
         return Result(error.status, b"action %d: %b" % (equivalents.index(first), error.value), 0)
     if any([action.lifetime_ms is not None for action in request.actions]) and not context.clocks.knows_time():
         return refusal(errors.Unavailable, TIME_UNKNOWN)
+    if request.expects_checks and not all([session.may_write(action.key) for action in request.actions]):
+        request = replace(request, expects_checks=False)  # A reader must not be able to stall other readers (X29).
     return program.build(operation, request, context.wall_ms(), value_bytes_max, shows_value)
 
 

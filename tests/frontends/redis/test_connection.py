@@ -280,7 +280,8 @@ async def test_draining_closes_an_idle_connection_immediately(server: Server, mo
     assert await reader.read() == b""
 
 
-async def test_blocked_commands_do_not_start_after_a_disconnect(server: Server) -> None:
+async def test_commands_that_have_waited_long_do_not_start_after_a_disconnect(server: Server, monkeypatch) -> None:
+    monkeypatch.setattr("paxoskv.frontends.redis.pipeline._AFTER_CLOSE_S", 0.0)
     host = server.host
     host.held_keys.add(b"a")
     _, writer = await server.connect()

@@ -411,4 +411,40 @@ def test_without_checked_reads_exec_fails_once_its_connection_has_seen_a_value_i
         run(script, mode)
 
 
+UNDECLARED = "EVAL \"return redis.call('set','k','new')\" 0"
+
+
+@rules.catches(
+    "G5",
+    "a keyless script only reads",
+    "frontends.redis.commands.jobs:_is_read_only",
+    "!= 1",
+    ">= 0",
+    "node",
+    ["WATCH k"],
+)
+@pytest.mark.parametrize("before", [["WATCH k"], ["MGET a b"], SETS], ids=["watch", "reads", "writes"])
+@HOSTS
+def test_a_script_that_does_not_declare_the_only_key_of_its_transaction_writes_it(host, before):
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        assert await redis.call(*before, "MULTI", "GET k", UNDECLARED, "EXEC") == [None, "OK"]
+        assert (await kv.get("k")).value == b"new"
+
+    run(script)
+
+
+@rules.catches("close", "drops all", "frontends.redis.pipeline:Pipeline.close", "+ _AFTER_CLOSE_S", "+ 0", "node")
+@HOSTS
+def test_the_writes_of_a_client_that_closes_without_reading_all_take_effect(host):
+    async def script(stage, kv):
+        redis = await connect(stage, host)
+        redis.send(*SETS[:7], "MSET a v b v", "SET c v")
+        redis.writer.close()
+        await asyncio.sleep(0.5)
+        assert len([entry async for entry in kv.scan("")]) == 10
+
+    run(script)
+
+
 test_mutant = rules.mutant_test()

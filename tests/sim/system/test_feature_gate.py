@@ -7,6 +7,7 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.core import features
 from paxoskv.server.membership.cluster_state import ClusterState
+from sim.system.gateways import connect
 from sim.system.scripted import run
 
 pytestmark = pytest.mark.interpreted
@@ -73,6 +74,16 @@ def upgrade_last_node(older, mode):
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_transactions_turn_on_only_with_the_last_upgrade(older, mode):
     assert upgrade_last_node(older, mode) == [[], [], [1, 2, 3]]
+
+
+def test_exec_on_one_watched_absent_key_needs_no_transactions(older):
+    async def script(stage, kv):
+        redis = await connect(stage, "node")
+        assert await redis.call("WATCH k", "MULTI", "SET k 1", "EXEC") == ["OK"]
+        assert enabled_on(stage) == []
+
+    older.add(3)
+    run(script)
 
 
 def test_a_mutant_turns_them_on_too_early(older):

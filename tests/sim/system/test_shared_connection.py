@@ -137,7 +137,7 @@ def test_gateways_do_not_take_turns_on_a_key_that_all_requests_use(common):
 @pytest.mark.interpreted
 @pytest.mark.parametrize("fault", ["killed", "paused"])
 def test_a_failed_coordinator_delays_no_batch_by_100_ms(fault, mix):
-    """The node fails between a batch's locks and its commit. The disks are steady, or the slowest would set the time."""
+    """The node fails between a batch's locks and its commit. A slow disk would set the time, so all are steady."""
 
     async def script(stage, kv):
         for server in stage.cluster.servers:

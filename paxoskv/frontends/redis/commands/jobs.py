@@ -55,7 +55,7 @@ def job_reply(result: Result, protocol: int) -> bytes:
 def start_program(program: Program, size: int, finish: Callable[[Result, int], bytes] = job_reply) -> SingleCall:
     """Return the call that runs a program."""
     job = Job(program, size)
-    job.is_read_only = all([_is_read_only(step) for step in program.steps])
+    job.is_read_only = all([_is_read_only(step, program) for step in program.steps])
     if len(program.keys) > 1:
         job.reads = _keys_to_read(program.steps)
     call = SingleCall(job, finish)
@@ -81,9 +81,10 @@ def make_atomic(session: Session, plan: Plan, count: int) -> Plan:
     return plan
 
 
-def _is_read_only(step: ProgramStep) -> bool:
+def _is_read_only(step: ProgramStep, program: Program) -> bool:
     if isinstance(step, Script):
-        return step.read_only or not step.keys
+        # A script may use a program's only key without declaring it.
+        return step.read_only or (not step.keys and len(program.keys) != 1)
     return isinstance(step, bytes) or "write" not in find(step).flags
 
 
