@@ -2,6 +2,7 @@
 
 import secrets
 import time
+from unittest import mock
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -11,6 +12,7 @@ from paxoskv.core import errors, guard_operations, retry, transaction
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.core.transaction import CHECK, Action, Request
+from paxoskv.transactions import program
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
@@ -47,6 +49,13 @@ def test_every_action_needs_its_rights(connect):
         for label, action in actions.items():
             status = run(connection, Action(CHECK, b"a/anchor"), action).status
             assert status < op.ERROR_STATUS_MIN if label in allowed else status == refused, (name, label)
+
+
+@pytest.mark.parametrize(("user", "is_marked"), [("reader", False), ("both", True)])
+def test_only_the_hold_of_a_writer_makes_other_readers_wait(connect, user, is_marked):
+    with mock.patch.object(program, "build", wraps=program.build) as build:
+        run(connect(user), Action(op.GET, b"a/held"), hold=7, begins_hold=True, expects_checks=True)
+    assert build.call_args.args[1].expects_checks == is_marked
 
 
 def test_a_checked_key_needs_the_read_right(connect):
