@@ -145,7 +145,7 @@ MUTANTS = [
             "    return {each: results[each] for each in commands[0]}",
         ),
         "duplicate",
-        5,
+        15,
     ),
     (
         Mutant(

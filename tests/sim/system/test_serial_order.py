@@ -45,10 +45,10 @@ REDIS = "paxoskv.frontends.redis."
 READS = "paxoskv.transactions.reads:Reads."
 CONFIRM = REDIS + "atomic.requests:Requests.confirm"
 MUTANTS = {
-    Mutant("readers do not wait for marked locks", "X29", READS + "read", " or lock.is_marked", ""): 0,
+    Mutant("readers do not wait for marked locks", "X29", READS + "read", " or lock.is_marked", ""): 18,
     Mutant("checks ignore marked locks", "X30", READS + "read_for_checks", "if lock.is_marked", "if False"): 0,
-    Mutant("a batch checks nothing", "X30", REDIS + "atomic.batch:Batch._commit_plain", "=known", "={}"): 0,
-    Mutant("reads make one pass", "X9", CONFIRM, "len(first) < 2", "True"): 0,
+    Mutant("a batch checks nothing", "X30", REDIS + "atomic.batch:Batch._commit_plain", "=known", "={}"): 2,
+    Mutant("reads make one pass", "X9", CONFIRM, "len(first) < 2", "True"): 6,
     Mutant(
         "an absent key always counts as unchanged",
         "S1",
@@ -56,9 +56,9 @@ MUTANTS = {
         "if later.is_exact:",
         "return True\n        if later.is_exact:",
         also=(REDIS + "atomic.batch", REDIS + "atomic.requests", "paxoskv.transactions.checks"),
-    ): 0,
+    ): 2,
     Mutant("writes run after a failure", "G6", "paxoskv.frontends.stalls:Stalls.check", "if writes", "if False"): 0,
-    Mutant("key order has no barrier", "G1", REDIS + "order:Order.add", "if self.lines and", "if False and"): 0,
+    Mutant("key order has no barrier", "G1", REDIS + "order:Order.add", "if self.lines and", "if False and"): 3,
 }
 """Each with the seed at which the search starts."""
 
