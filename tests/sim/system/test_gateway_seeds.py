@@ -152,19 +152,19 @@ MUTANTS = [
             "an unknown outcome is definite", "G2", "paxoskv.gateway.relay:result_of", "not error.definite", "False"
         ),
         "illegal",
-        296,
+        7135,
     ),
     (
         Mutant(
             "a TTL is in seconds",
             "G3",
             "paxoskv.wire.client:expiry_fields",
-            "None, lifetime_ms",
-            "None, 1 + lifetime_ms // 1000",
+            "return None, lifetime_ms",
+            "return None, 1 + lifetime_ms // 1000",
             also=("paxoskv.frontends.redis.atomic.runs",),
         ),
         "expiry",
-        0,
+        5,
     ),
 ]
 """Each with the failure that it causes, and the seed at which the search starts."""
