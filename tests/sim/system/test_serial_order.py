@@ -12,6 +12,8 @@ from paxoskv.sim.system.seeds import SystemSimulations
 from paxoskv.sim.system.simulation import simulate
 
 RUNS_MAX = 100
+FIRST_SEEDS = {("raft", 0): (5, 43)}
+"""In the first, writes to one key wait for a lock, and some fail. The second has an unknown outcome, which is rare."""
 NO_OTHERS = ("clients=1", "cold_keys=0", "watchers=0", "lockers=0", "expirers=0", "leases=0", "redis_clients=0")
 """Saves the time of the other workloads."""
 
@@ -19,7 +21,9 @@ NO_OTHERS = ("clients=1", "cold_keys=0", "watchers=0", "lockers=0", "expirers=0"
 def short_scenarios(mode, gateways):
     changes = (f"gateways={gateways}", "pipeliners=4", *NO_OTHERS)
     simulations = SystemSimulations(mode, changes=changes, transactions=False)
-    scenarios = map(simulations.configuration, itertools.count())
+    scenarios = map(
+        simulations.configuration, itertools.chain(FIRST_SEEDS.get((mode, gateways), ()), itertools.count())
+    )
     return itertools.islice((each for each in scenarios if each.duration_s <= 4), RUNS_MAX)
 
 
