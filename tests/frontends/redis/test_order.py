@@ -277,7 +277,8 @@ async def test_the_writes_behind_a_failure_are_refused_and_reads_still_run(serve
     # GETV keeps the commands out of one batch.
     failed, *_, refused, _, value = await replies_to(server, f"{first};GETV a;{write};GET pointer")
     assert failed.startswith(("-UNAVAILABLE", "-OVERLOADED", "-UNKNOWN"))
-    assert refused.startswith("-UNAVAILABLE an earlier command")
+    assert refused.startswith("-UNAVAILABLE")
+    assert refused.endswith("was not sent")
     assert value == "0"
 
 
@@ -306,6 +307,24 @@ async def test_an_unknown_outcome_applies_to_the_writes_of_its_batch_and_no_othe
     assert set(replies[: 2 * LONG : 2]) == {"-UNKNOWN because"}
     assert {line.split()[0] for line in replies[1 : 2 * LONG : 2]} == {"-UNAVAILABLE"}
     assert replies[-1] == NOT_SENT
+
+
+async def test_a_read_that_fails_with_another_connections_write_refuses_the_writes_behind_it(server, host):
+    host.values[b"large"] = b"x" * 600_000, 1, 0
+    host.held_keys.add(b"a")
+    others = [await send(server, "MSET a 1 b 1") for _ in range(2)]
+    # This joins the second MSET, but their batch ends among the large replies.
+    replies = await send(server, "GET large;GET c;" * LONG + "SET a 2")
+
+    def fail_the_second_transaction(operation):
+        is_second = operation.kind == TRANSACTION and len(host.transactions) == 2
+        return Result(errors.OutcomeUnknown.status, b"because", 0) if is_second else None
+
+    host.judge = fail_the_second_transaction
+    host.release()
+    assert await asyncio.gather(*others) == [["+OK"], ["-UNKNOWN because"]]
+    lines = await replies
+    assert (lines[0].split()[0], lines[-1]) == ("-UNAVAILABLE", NOT_SENT)
 
 
 async def test_a_command_that_cannot_start_refuses_only_the_writes_behind_it(server, host):
