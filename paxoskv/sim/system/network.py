@@ -93,6 +93,8 @@ class Network:
         """Routes on which a firewall blocks the connections that the first host has opened, but not the others."""
         self.slow: dict[Route, float] = {}
         """Extra latency by route."""
+        self.uneven: dict[Route, float] = {}
+        """More of it, which keeps changing."""
         self.loss: dict[Route, float] = {}
         """The share of segments that a route loses, below 1."""
         self.connections: dict[Transport, None] = {}
@@ -114,7 +116,7 @@ class Network:
 
     def delay_s(self, route: Route) -> float:
         """Draw the travel time of one segment."""
-        return self._latency_s * (0.5 + self.rng.random()) + self.slow.get(route, 0.0)
+        return self._latency_s * (0.5 + self.rng.random()) + self.slow.get(route, 0.0) + self.uneven.get(route, 0.0)
 
     def loss_delay_s(self, route: Route, timeout_s: float) -> float:
         """Draw how long a segment waits for its retransmissions. The timeout doubles with each loss.
@@ -277,6 +279,7 @@ class Transport(asyncio.Transport):
         """Segments in transit, with their arrival times."""
         self._stalled_at: float | None = None
         self.received_bytes = 0
+        self._reads: list[int] | None = None
         self._received_at = self._heard_at = self._scheduler.now
         """When data last arrived, and when anything did, including an acknowledgement."""
         self._input = b""
@@ -294,6 +297,11 @@ class Transport(asyncio.Transport):
         self._protocol = protocol
         protocol.connection_made(self)
         self._schedule_read()
+
+    def record_reads(self) -> list[int]:
+        """Return a list that gets the position in the input at which each further read by the process ends."""
+        self._reads = []
+        return self._reads
 
     def cut(self) -> None:
         """Reset both ends and lose what is in transit, as a proxy or firewall can."""
@@ -515,6 +523,8 @@ class Transport(asyncio.Transport):
         target = protocol.get_buffer(-1) if isinstance(protocol, asyncio.BufferedProtocol) else None
         size = len(self._input) if target is None else min(len(self._input), len(memoryview(target)))
         data, self._input = self._input[:size], self._input[size:]
+        if self._reads is not None:
+            self._reads.append(self.received_bytes - len(self._input))
         self._loop.charge_input(self.route[1], size)
         peer._window_bytes += size
         if peer._buffer:

@@ -18,9 +18,8 @@ from harness.mutants import MethodMutant, Mutant, planted
 from paxoskv.client.locks.acquisition import Acquisition
 from paxoskv.client.nodes.connection import UNSENT
 from paxoskv.client.nodes.routing import Router
-from paxoskv.core import errors, operations
+from paxoskv.core import errors
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.core.operations import Operation
 from paxoskv.core.retry import WriteIds
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.view import View
@@ -150,12 +149,6 @@ async def trim_only(self):
     await self._storage.trim(self._storage.boundary())
 
 
-def write_unconditionally(self, response, read):
-    state = response.writes[self._key]
-    kind = operations.DELETE if state.value is None else operations.PUT
-    return Operation(kind, self._key, state.value)
-
-
 async def remove_if_written(self):
     self._taking = None
     return await remove_acquisition(self)
@@ -263,7 +256,7 @@ TRANSACTION_CASES = [
         (
             "a read ignores the anchor's decision (X8)",
             "transactions.reads:Reads._read_through",
-            ("if not anchor_lock.decision:", "if True:"),
+            ("write is None or name != lock.name", "True"),
             ("illegal",),
             lambda scenario: scenario.nodes == 3,
             "raft",
@@ -484,7 +477,12 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"frontends.redis.atomic.batch:JobBatch._write": write_unconditionally},
+        {
+            "frontends.redis.atomic.batch:_conditional_write": (
+                "write = response",
+                "version = None\n    write = response",
+            )
+        },
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),
