@@ -386,7 +386,12 @@ def test_without_checked_reads_a_batch_locks_all_keys_and_is_still_atomic(mode, 
 
 
 @rules.catches(
-    "WATCH", "a value is not observed", "frontends.redis.watched:_Observer.observe", "== 0:", "== -5:", *GATEWAY
+    "WATCH",
+    "a value is not observed",
+    "frontends.redis.watched:_Observer.observe",
+    "get(key) == 0",
+    "get(key) is None",
+    *GATEWAY,
 )
 @MODES
 @HOSTS

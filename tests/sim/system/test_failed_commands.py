@@ -63,7 +63,7 @@ def test_writes_far_behind_a_failure_are_refused_too(mode, host):
     run(script, mode)
 
 
-@rules.catches("G6", "any error", PIPELINE + "_refuse_writes_after", "status in _CLUSTER_FAILURES", "True", *NODE)
+@rules.catches("G6", "any error", PIPELINE + "_refuse", "status in _CLUSTER_FAILURES", "True", *NODE)
 @rules.catches("G6", "any order", PIPELINE + "_refuse_writes_after", " and self._session.full_order", "", *NODE)
 @MODES
 @HOSTS
