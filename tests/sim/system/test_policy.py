@@ -24,7 +24,7 @@ from sim.system.scripted import run
 
 # For each constant: the value that switches its rule off, and then the arguments of its test.
 NEUTRAL = {
-    "_DELAYS_S_MIN": [(0, 0, 0, 0)],
+    "_DELAYS_S_MIN": [(0, 0, 0, 0, 0)],
     "_LATENCY_S_FIRST": [0, 5],
     "_SAMPLE_EVERY": [1],
     "_RECENT_TIMES": [1e9, 0],
@@ -80,7 +80,7 @@ NEUTRAL = {
     "STANDBY_RETRY_S": [0],
     "_QUEUE_PATIENCE_S_MIN": [0],
 }
-REQUEST_CLASSES = {"WRITE", "READ", "SCAN", "TRANSACTION"}
+REQUEST_CLASSES = {"WRITE", "READ", "SCAN", "TRANSACTION", "_MANY_KEYS"}
 CONSTANTS = [name for name in vars(policy) if name.isupper() and name not in REQUEST_CLASSES]
 
 
