@@ -352,15 +352,14 @@ async def test_a_short_scan_completes_after_a_half_close(
     assert await reader.read() == answer
 
 
-async def test_only_unconditional_writes_to_one_key_run_concurrently(
-    server: Server,
-) -> None:
+async def test_writes_to_one_key_never_run_concurrently(server: Server) -> None:
     host = server.host
     host.held_keys.add(b"k")
     reader, writer = await server.connect()
     writer.write(b"SET k 1\r\nINCR k\r\nAPPEND k 0\r\nGET k\r\nINCR k\r\nSET k 5 NX\r\nMGET k other\r\n")
-    await eventually_async(lambda: len(host.held) == 3)
-    assert host.submitted == 3
+    await eventually_async(lambda: server.sessions.commands_processed == 7 and bool(host.held))
+    assert len(host.held) == 1
+    host.held_keys.clear()
     host.release()
     expected = b"+OK\r\n:2\r\n:2\r\n$2\r\n20\r\n:21\r\n$-1\r\n*2\r\n$2\r\n21\r\n$-1\r\n"
     assert await reader.readexactly(len(expected)) == expected

@@ -71,43 +71,6 @@ def test_pipelined_writes_keep_their_order_on_a_key_that_transactions_lock(mode)
     run_with_clients(script, mode)
 
 
-@pytest.mark.interpreted
-@both_modes
-def test_an_overtaken_write_fails_with_overloaded(mode):
-    async def script(stage, writer, locker, _):
-        release = await begin_held(stage, locker, "SET log x", "SET other x")
-        layer = node_of(stage, 1).driver.transactions
-        await_turn = layer._blockers.await_turn
-
-        def await_turn_late(*arguments):
-            yield from layer._scheduler.sleep(0.5)
-            return (yield from await_turn(*arguments))
-
-        # The node loses its place, and its second write was on the way before it learned of the first one's refusal.
-        layer.admit, layer._blockers.await_turn = lambda operations: operations, await_turn_late
-        driver, late = node_of(stage, 1).driver, []
-
-        def submit_first(operations):
-            del driver.submit
-            late.extend(operations[1:])
-            driver.submit(operations[:1])
-
-        driver.submit = submit_first
-        writer.writer.write(b"APPEND log 1\r\nAPPEND log 2\r\n")
-        await asyncio.sleep(0.02)
-        layer._probes.is_progressing = lambda *arguments: False
-        release()
-        await locker.read()
-        assert await locker.transact("APPEND log y", "SET other y") == [2, "+OK"]
-        await asyncio.sleep(0.02)
-        node_of(stage, 1).context.loop.call_soon(driver.submit, late)
-        assert (await writer.read()).startswith("-OVERLOADED a later write overtook this one")
-        assert await writer.read() == 3
-        assert await writer("GET log") == ["xy2"]
-
-    run_with_clients(script, mode)
-
-
 async def begin_held(stage, client, *commands, node=2):
     """Send a transaction, and return once it has its locks. Its evaluation waits for the returned function."""
     worker, held = node_of(stage, node).context.options.script_worker, []
