@@ -42,7 +42,7 @@ class _Undecided(Enum):
 
 # A healthy transaction is decided within a few rounds, long before a probe would tell. So a waiting read first polls
 # the anchor, with these pauses in between.
-_POLL_PAUSES_S: Final = (0.0, 0.0, 0.0, 0.0005, 0.001, 0.002)
+_POLL_PAUSES_S: Final[tuple[float, ...]] = (0.0, 0.0, 0.0, 0.0005, 0.001, 0.002)
 # How long a check tries to read the anchor of another transaction's lock.
 _ANCHOR_S_MIN: Final = 0.025
 _ANCHOR_ROUNDS: Final = 16

@@ -1,12 +1,14 @@
 """A command in a long pipeline has the rights, and gets the reply, that it would have by itself."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 from harness.native import NativeConnection, node_in_thread
 from harness.redis_server import start_script_worker
 from harness.scripted_redis import Client
 
+from paxoskv.transactions import transaction as layer
 from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 
@@ -76,3 +78,11 @@ async def test_a_user_who_may_only_write_can_load_and_delete_in_bulk(connect):
     commands = [each for n in range(100) for each in (f"MSET ka{n} 1 kb{n} 1", f"SET kc{n} 1", f"DEL ka{n} kb{n} kd")]
     assert await writer(*commands) == ["+OK", "+OK", 2] * 100
     assert await root("MGET ka99 kc99") == [[None, "1"]]
+
+
+@pytest.mark.interpreted
+async def test_the_script_of_a_user_who_may_only_read_a_key_marks_no_lock(connect):
+    reader = await connect("reader")
+    with mock.patch.object(layer, "Transaction", wraps=layer.Transaction) as built:
+        await reader(*[["EVAL", "return 1", 1, "k1"], "GET k2"] * 10)
+    assert [call.kwargs["writes"] for call in built.call_args_list if call.kwargs["checks"]] == [[]]

@@ -127,35 +127,40 @@ LONG = 20
 
 
 @pytest.mark.parametrize(
-    ("commands", "on_a_node", "on_a_gateway"),
+    ("commands", "expected"),
     [
-        ("SET a 1;SET b 1", "write a;write b", None),
-        ("GET a;SET b 1", "read a;write b", None),
-        ("GET a;STRLEN a;" * LONG, "read a", None),
-        ("INCR a;" * LONG, "write a", None),
-        ("INCR a;EXPIRE a 99;" * LONG, "write a", "lock a"),
-        ("SET a 1;SET b 1;" * LONG, "lock ab", None),
-        ("GET a;GET b;" * LONG, "read ab;read ab", None),
-        ("GET a;INCR b;" * LONG, "read a;lock b", None),
-        ("INCR a;GET a;" * LONG, "read a;write a", None),
-        ("GET a;SETNX b 1;" * LONG, "read ab;lock b", None),
-        ("MGET a b", "read ab;read ab", None),
-        ("DEL a b", "lock ab", None),
-        ("MSET a 1 b 1;MSET c 1 d 1;" * LONG, "lock abcd", None),
-        (f"GET a;{SCRIPT} b;" * LONG, "read a;lock b", None),
-        ("SET a 1;SET b 1;" * LONG + "GETV c;SET d 1", "lock ab;read c;write d", None),
-        ("SET a 1;SET b 1;" * LONG + "SET c 1 PXAT 1;SET d 1", "lock ab;write c;write d", None),
+        ("SET a 1;SET b 1", "write a;write b"),
+        ("GET a;SET b 1", "read a;write b"),
+        ("GET a;STRLEN a;" * LONG, "read a"),
+        ("INCR a;" * LONG, "write a"),
+        ("INCR a;EXPIRE a 99;" * LONG, "lock a"),
+        ("SET a 1;SET b 1;" * LONG, "lock ab"),
+        ("GET a;GET b;" * LONG, "read ab;read ab"),
+        ("GET a;INCR b;" * LONG, "read a;lock b"),
+        ("INCR a;GET a;" * LONG, "read a;write a"),
+        ("GET a;SETNX b 1;" * LONG, "read ab;lock b"),
+        ("MGET a b", "read ab;read ab"),
+        ("DEL a b", "lock ab"),
+        ("MSET a 1 b 1;MSET c 1 d 1;" * LONG, "lock abcd"),
+        (f"GET a;{SCRIPT} b;" * LONG, "read a;lock b"),
+        ("SET a 1;SET b 1;" * LONG + "GETV c;SET d 1", "lock ab;read c;write d"),
+        ("SET a 1;SET b 1;" * LONG + "SET c 1 PXAT 1;SET d 1", "lock ab;write c;write d"),
     ],
     ids=lambda value: value and value[:24],
 )
 @pytest.mark.parametrize("is_remote", [False, True], ids=["node", "gateway"])
-async def test_a_line_takes_few_steps_and_locks_only_what_it_writes(
-    server, host, is_remote, commands, on_a_node, on_a_gateway
-):
+async def test_a_line_takes_few_steps_and_locks_only_what_it_writes(server, host, is_remote, commands, expected):
     host.is_remote = is_remote
     requests = record_requests(host)
     assert not [line for line in await replies_to(server, commands) if line.startswith("-")]
-    assert ";".join(requests) == ((is_remote and on_a_gateway) or on_a_node)
+    assert ";".join(requests) == expected
+
+
+async def test_writes_to_one_key_leave_together_only_as_far_as_they_fit_into_a_batch(server, host):
+    sizes, submit = [], server.sessions.executor.submit
+    server.sessions.executor.submit = lambda host, segment: (sizes.append(segment.size), submit(host, segment))
+    assert await replies_to(server, f"SET a {'v' * 60_000};" * 30) == ["+OK"] * 30
+    assert 120_000 < max(sizes) <= 512 * 1024
 
 
 async def test_without_transactions_a_long_line_runs_one_command_at_a_time(server):
