@@ -92,8 +92,8 @@ RAFT = (
         "recovery skips the anchor",
         "X5",
         _RECOVERY + "remove_lock",
-        "yield from self._await_resolution(lock.anchor, lock.anchor_name, deadline)",
-        "None",
+        "(yield from self._await",
+        "None if lock.anchor else (yield from self._await",
     ),
     Mutant(
         "recovery aborts a decided lock",

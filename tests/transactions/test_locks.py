@@ -112,7 +112,13 @@ def test_there_is_no_write_skew():
     "lock = guard.lock",
     "lock = guard.lock or Lock(request.name, 1, 0, b'', 0)",
 )
-@catches("X5", "skip_abort", RECOVERY + "remove_lock", "failure = yield from", "failure = None and")
+@catches(
+    "X5",
+    "skip_abort",
+    RECOVERY + "remove_lock",
+    "(yield from self._await",
+    "None if lock.anchor else (yield from self._await",
+)
 def test_an_attempt_that_has_lost_a_lock_cannot_commit():
     world = World()
     transaction = world.begin(1, incr(A), incr(B))

@@ -59,7 +59,7 @@ SEVERAL_KEYS = {
         "paxoskv.frontends.redis.atomic.worker:CommandDraft._run_step",
         "step.keys if len(program.keys) > 1 else ",
         "",
-    ): "MULTI;EXISTS k o;EVAL \"redis.call('expire','k',99)\" 0;EXEC",
+    ): "MULTI;EXISTS k;SET o 1;EVAL \"redis.call('expire','k',99)\" 0;EXEC",
     Mutant(
         "only_first_key_watched",
         COMMIT,
