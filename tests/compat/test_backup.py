@@ -11,7 +11,7 @@ from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SIXTH, THIRD, unpack_data
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SEVENTH, SIXTH, THIRD, unpack_data
 from paxoskv.backup.file import Users
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
@@ -155,7 +155,7 @@ def test_the_second_release_restores_a_current_file_but_cannot_abandon(release, 
 @pytest.mark.parametrize("commit", [SIXTH])
 def test_upgraded_nodes_go_back_in_place_to_the_previous_release(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
-        for node in (1, 2, 3):
+        for node in (1, 2):  # The last upgrade would turn new features on.
             cluster.stop(node)
             cluster.start(node)
             cluster.wait_ready(node)
@@ -174,7 +174,13 @@ def test_upgraded_nodes_go_back_in_place_to_the_previous_release(release, mode, 
 
 @pytest.mark.parametrize(
     ("commit", "feature"),
-    [(SECOND, "transactions"), (THIRD, "take-over"), (FOURTH, "write-digests"), (FIFTH, "replica-checksums")],
+    [
+        (SECOND, "transactions"),
+        (THIRD, "take-over"),
+        (FOURTH, "write-digests"),
+        (FIFTH, "replica-checksums"),
+        (SEVENTH, "checked-reads"),
+    ],
 )
 def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature, tmp_path):
     def assert_refused():

@@ -304,7 +304,7 @@ def test_a_malformed_request_ends_the_connection_and_its_frame_does_not_run(clus
         [2, 99, key, None, None, 1000],
         [2, KINDS["put"], key, b"v", None, 1000, 2e12],
         request("put", key, 7),
-        request("get", key, condition=1),
+        request("get", key, condition=3),
         request("cas", key, b"v", condition=1),
         request("put", key, b"v", condition=-4),
         request("put", key, b"v", expiry=0, lifetime_ms=1),
