@@ -45,10 +45,12 @@ async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_p
 
 @pytest.mark.parametrize(("commit", "mode"), [(SIXTH, "paxos"), (SEVENTH, "paxos"), (SEVENTH, "raft")])
 def test_a_node_can_go_back_and_then_removes_what_that_release_has_journaled(release, mode, tmp_path):
-    cluster = LocalCluster(prepare(tmp_path, 1, free_base_port(1), mode))
+    cluster = LocalCluster(prepare(tmp_path, 2, free_base_port(2), mode))
     current, earlier = cluster.start, lambda node: release.start_node(cluster, node)
+    starts = [(earlier, 0), (current, 1), (earlier, 1), (current, 2), (current, 2)]
     try:
-        for count, (start, removals) in enumerate([(current, 0), (earlier, 0), (current, 1), (current, 1)], 1):
+        earlier(2)  # It keeps the new features off, which would prevent the way back.
+        for count, (start, removals) in enumerate(starts, 1):
             start(1)
             cluster.wait_ready(1)
             with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
