@@ -80,7 +80,7 @@ def test_redis_commands_are_traced(tmp_path: Path) -> None:
         ) == (True, 2, [b"2", None], 1)
     [path] = [path for path in tmp_path.iterdir() if path.is_file()]
     kinds = [event["kind"] for event in merging.merge([reading.read(path)]) if event["e"] == "call"]
-    assert kinds == ["put", "incr", "get", "get", "scan"]
+    assert kinds == ["put", "incr", *["get"] * 4, "scan"]  # MGET reads its keys twice.
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
