@@ -30,7 +30,6 @@ NODES = (1, 2, 3)
 ORDERS = pytest.mark.parametrize("order", ["FULL", "KEY"])
 RUNS = "frontends.redis.atomic.runs:"
 BATCH = "frontends.redis.atomic.batch:Batch."
-ORDER = "frontends.redis.order:Order."
 PIPELINE = "frontends.redis.pipeline:Pipeline."
 STALLS = "frontends.stalls:Stalls."
 rules = Rules()
@@ -51,7 +50,14 @@ async def send_behind(redis, first, *others):
 # Order. With the order FULL, G6 also refuses the writes behind an unknown outcome.
 
 
-@rules.catches("G1", "no line", ORDER + "_take_step", "= self._is_remote and", "= False and", "paxos")
+@rules.catches(
+    "G1",
+    "no line",
+    PIPELINE + "_start_step",
+    "self._start_batch(calls)",
+    "[self._start_operation(each, each) for each in calls]",
+    "paxos",
+)
 @MODES
 def test_a_small_write_does_not_overtake_a_large_one_that_waits_at_a_frozen_node(mode):
     """The client hedges a small write sooner than a large one."""
