@@ -174,6 +174,7 @@ def test_a_client_with_only_small_transactions_learns_to_fail_over_early():
     async def script(stage, kv):
         for _ in range(15):
             await kv.atomic().incr("a").incr("b").commit()
+        assert kv._router.hedging.delays_s[TRANSACTION] < 0.1  # This one applies to a node that answers probes too.
         with stage.paused(1):
             began = stage.now
             await kv.atomic().incr("c").incr("d").commit()

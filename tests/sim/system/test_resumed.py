@@ -159,6 +159,8 @@ def test_input_that_did_not_fit_into_the_socket_is_refused_too():
     async def script(stage, kv):
         stage.world.network.window_bytes = 64 * 1024
         line = await Line.open(stage)
+        line.send(b"CLIENT ORDER KEY\r\n")  # Otherwise the first refusal would refuse the writes behind it.
+        await asyncio.sleep(0.1)
         with stage.paused(1):
             line.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10000\r\n%b\r\n" % bytes(10_000) * 50)
             await asyncio.sleep(3.1)
