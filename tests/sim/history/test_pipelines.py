@@ -38,37 +38,37 @@ def encoded(reply):
     return list(map(encoded, reply)) if isinstance(reply, list) else reply.encode() if isinstance(reply, str) else reply
 
 
-X1, Y1, X2 = ("a SET x 1", "OK"), ("a SET y 1", "OK"), ("a SET x 2", "OK")
+X_ONE, Y_ONE, X2 = ("a SET x 1", "OK"), ("a SET y 1", "OK"), ("a SET x 2", "OK")
 WATCH, EXEC = ("w WATCH x", "OK"), ("w EXEC SET z 1", "OK")
 CASES = {
-    "a pointer follows its page": (None, [X1, Y1, ("b GET y", "1"), ("b GET x", "1")]),
-    "a pointer precedes its page": ("order", [X1, Y1, ("b GET y", "1"), ("b GET x", None)]),
-    "both read before the other's write": ("order", [X1, ("a GET y", None), ("b SET y 1", "OK"), ("b GET x", None)]),
-    "a read is concurrent": (None, [X1, ("b GET x", None)]),
-    "a read is stale": ("order", [X1], [X2], [("b GET x", "1")]),
-    "a read sees the future": ("order", [("b GET x", "1")], [X1]),
+    "a pointer follows its page": (None, [X_ONE, Y_ONE, ("b GET y", "1"), ("b GET x", "1")]),
+    "a pointer precedes its page": ("order", [X_ONE, Y_ONE, ("b GET y", "1"), ("b GET x", None)]),
+    "both read before the other's write": ("order", [X_ONE, ("a GET y", None), ("b SET y 1", "OK"), ("b GET x", None)]),
+    "a read is concurrent": (None, [X_ONE, ("b GET x", None)]),
+    "a read is stale": ("order", [X_ONE], [X2], [("b GET x", "1")]),
+    "a read sees the future": ("order", [("b GET x", "1")], [X_ONE]),
     "two readers disagree on blind writes": (
         "order",
-        [X1, ("b SET x 2", "OK"), ("c GET x", "1"), ("c GET x", "2"), ("d GET x", "2"), ("d GET x", "1")],
+        [X_ONE, ("b SET x 2", "OK"), ("c GET x", "1"), ("c GET x", "2"), ("d GET x", "2"), ("d GET x", "1")],
     ),
     "MGET sees half an MSET": ("order", [("a MSET x 1 y 1", "OK"), ("b MGET x y", ["1", None])]),
-    "EXISTS sees half a DEL": ("order", [X1, Y1], [("a DEL x y", 2), ("b EXISTS x y", 1)]),
-    "DEL finds either key": (None, [X1, ("b SET y 1", "OK"), ("c DEL x y", 1)], [("c MGET x y", ["1", None])]),
-    "DEL finds one key and removes two": ("order", [X1, Y1, ("c DEL x y", 1)], [("c MGET x y", [None, None])]),
-    "a key is absent again": (None, [X1, Y1, ("a DEL x", 1), ("b MGET x y", [None, "1"])]),
+    "EXISTS sees half a DEL": ("order", [X_ONE, Y_ONE], [("a DEL x y", 2), ("b EXISTS x y", 1)]),
+    "DEL finds either key": (None, [X_ONE, ("b SET y 1", "OK"), ("c DEL x y", 1)], [("c MGET x y", ["1", None])]),
+    "DEL finds one key and removes two": ("order", [X_ONE, Y_ONE, ("c DEL x y", 1)], [("c MGET x y", [None, None])]),
+    "a key is absent again": (None, [X_ONE, Y_ONE, ("a DEL x", 1), ("b MGET x y", [None, "1"])]),
     "an absent key is set and deleted around a read": (
         "order",
-        [X1, Y1, ("a SET y 2", "OK"), ("a DEL x", 1), ("b MGET x y", [None, "1"])],
+        [X_ONE, Y_ONE, ("a SET y 2", "OK"), ("a DEL x", 1), ("b MGET x y", [None, "1"])],
     ),
     "two take a lock": ("order", [("a SET x 1 NX", "OK"), ("b SET x 2 NX", "OK")]),
     "two take a lock in turn": (None, [("a SET x 1 NX", "OK"), ("b SET x 2 NX", "OK"), ("b DEL x", 1)]),
-    "an unknown SET NX replaces a value": ("order", [X1], [("b SET x 2 NX", "unknown")], [("c GET x", "2")]),
+    "an unknown SET NX replaces a value": ("order", [X_ONE], [("b SET x 2 NX", "unknown")], [("c GET x", "2")]),
     "an increment is lost": ("order", [("a INCRBY n 1", 1), ("b INCRBY n 2", 2)]),
     "increments add up": (None, [("a INCRBY n 1", 3), ("b INCRBY n 2", 2), ("c GET n", "2")]),
     "an append is lost": ("order", [("a APPEND l <1>", 3), ("b APPEND l <2>", 3)], [("c GET l", "<2>")]),
     "an append has a wrong length": ("order", [("a APPEND l <1>", 3), ("b APPEND l <2>", 3), ("c GET l", "<1><2>")]),
     "an append is repeated": ("duplicate", [("a APPEND l <1>", "unknown")], [("c GET l", "<1><1>")]),
-    "a value has no writer": ("illegal", [X1, ("b GET x", "7")]),
+    "a value has no writer": ("illegal", [X_ONE, ("b GET x", "7")]),
     "a failed write takes effect": ("indefinite", [("a SET x 1", "failed")], [("b GET x", "1")]),
     "an unknown write never takes effect": (None, [("a SET x 1", "unknown")], [("a GET x", None)]),
     "an unknown write takes effect late": (None, [("a SET x 1", "unknown")], [X2], [("a GET x", "1")]),
@@ -79,8 +79,8 @@ CASES = {
         [("b GET x", "1"), ("b GET y", None)],
     ),
     "a read runs behind an error": (None, [("a SET x 1", "failed"), ("a GET y", None)]),
-    "a write runs behind an error": ("order", [("a GET x", "failed"), Y1]),
-    "a write arrives after an error": (None, [("a SET x 1", "failed")], [Y1]),
+    "a write runs behind an error": ("order", [("a GET x", "failed"), Y_ONE]),
+    "a write arrives after an error": (None, [("a SET x 1", "failed")], [Y_ONE]),
     "an unanswered write runs behind an error": (
         "order",
         [("a SET x 1", "failed"), ("a SET y 1", "unanswered")],
@@ -101,10 +101,10 @@ CASES = {
         "order",
         [("k SET x 1", "OK"), ("k EXISTS u v", 0), ("k SET y 1", "OK"), ("b MGET x y", [None, "1"])],
     ),
-    "EXEC ignores a set and a deletion": ("order", [WATCH], [X1, ("a DEL x", 1)], [EXEC]),
-    "EXEC ignores a deletion": ("order", [X1], [WATCH], [("a DEL x", 1)], [EXEC]),
+    "EXEC ignores a set and a deletion": ("order", [WATCH], [X_ONE, ("a DEL x", 1)], [EXEC]),
+    "EXEC ignores a deletion": ("order", [X_ONE], [WATCH], [("a DEL x", 1)], [EXEC]),
     "EXEC ignores writes without effect": (None, [WATCH], [("a DEL x", 0), ("a SET x 1", "unknown")], [EXEC]),
-    "EXEC is concurrent with a write": (None, [WATCH], [X1, EXEC]),
+    "EXEC is concurrent with a write": (None, [WATCH], [X_ONE, EXEC]),
     "EXEC aborts needlessly": (None, [WATCH, ("w EXEC SET z 1", "aborted"), ("w SET y 1", "OK")]),
     "EXEC commits after a failed WATCH": ("illegal", [("w WATCH x", "failed")], [EXEC]),
 }
@@ -119,7 +119,7 @@ def test_a_small_history_gets_its_verdict(name):
 
 def test_a_violation_names_the_calls_of_its_cycle_and_no_others():
     padding = [(f"a GET other{number}", None) for number in range(256)]
-    violation = judge_pipelines(history([X1, *padding, Y1, ("b GET y", "1"), ("b GET x", None)]), 0)
+    violation = judge_pipelines(history([X_ONE, *padding, Y_ONE, ("b GET y", "1"), ("b GET x", None)]), 0)
     assert sorted(violation.calls) == [0, 257, 258, 259]
     assert "call 259 of b: GET x -> None" in violation.message
 
