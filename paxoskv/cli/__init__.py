@@ -59,7 +59,7 @@ _MODULES = {
 _SECTIONS = {
     "Run a cluster": {
         "cluster": "Run a whole cluster on this machine.",
-        "config": "Write a cluster.toml for a list of hosts, or edit its hosts.",
+        "config": "Write a cluster.toml for a list of hosts, edit it or check it.",
         "host": "Run all nodes of this host, one for each core to use.",
         "serve": "Run one node of a cluster.",
         "gateway": "Serve Redis and HTTP clients without stalls.",

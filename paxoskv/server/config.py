@@ -154,6 +154,10 @@ class Options:
     """Whether `cache_bytes` takes precedence over cluster.toml."""
     stop_with_host: bool = False
     """All nodes of this host get SIGTERM together, and none restarts until all have stopped."""
+    restarts: int | None = None
+    """Under `paxoskv host`: how often that supervisor has restarted the node."""
+    needs_file: bool = False
+    """`paxoskv host` would not find the data directory without a usable cluster.toml."""
     host_memory_bytes: int = 0
     """With `--cache-bytes auto`: the memory of this host or its control group, which its nodes share."""
     script_worker: "Worker | None" = None

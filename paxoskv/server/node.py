@@ -250,6 +250,7 @@ class Node:
             "incarnation": storage.incarnation,
             "client": str(addresses.client),
             "peer": str(addresses.peer),
+            "restarts": context.options.restarts,
             "uptime_s": round(context.uptime_s(), 1),
             "clock": context.clocks.status(),
             "keys": max(storage.record_count - storage.reserved_count, cached_keys),

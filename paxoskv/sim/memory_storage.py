@@ -360,6 +360,11 @@ class MemoryStorage:
         disk.peers[node] = uuid
         self.peers = dict(disk.peers)
 
+    async def forget_peers(self) -> None:
+        disk = await self._writable()
+        disk.peers.clear()
+        self.peers = {}
+
     async def save_metadata(self, values: Mapping[str, str]) -> None:
         disk = await self._writable()
         disk.metadata.update(values)

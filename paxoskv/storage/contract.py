@@ -174,6 +174,9 @@ class Storage(Protocol):
     async def remember_peer(self, node: int, uuid: str) -> None:
         """Durably record the storage uuid first seen for a node id."""
 
+    async def forget_peers(self) -> None:
+        """Durably empty `peers`."""
+
     async def remember(self, change: Callable[[Membership], Membership]) -> None:
         """Durably replace `membership` with the result of `change`."""
 

@@ -58,6 +58,10 @@ class Condition(Struct):
     """If it is a founder that nobody has vouched for yet: the other founders that it has not met."""
     foreign_members: tuple[int, ...] = ()
     """The nodes of another cluster with the same name that dial it as their peer (`server.peers.second_cluster`)."""
+    file_problem: str = ""
+    """Under `paxoskv host`: why it could not start with its host's cluster.toml (`server.lifecycle.file_choice`)."""
+    needs_file: bool = False
+    """Its host would not find its data directory without that file."""
 
 
 class Vitals(Condition):

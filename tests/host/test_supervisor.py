@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import threading
+import urllib.request
 
 import pytest
 from cli.calling import PROGRAM
@@ -56,9 +57,18 @@ class Site(contextlib.ExitStack):
             shutil.copy(self.file, self.folder / host / "new")
             os.rename(self.folder / host / "new", self.folder / host / "cluster.toml")
 
-    def start(self, host, *options):
+    def start(self, host, *options, wrapper=()):
         before = self.log(host).count("host ready")
-        command = [*PROGRAM, "host", "--config", self.folder / host / "cluster.toml", "--name", host, *options]
+        command = [
+            *wrapper,
+            *PROGRAM,
+            "host",
+            "--config",
+            self.folder / host / "cluster.toml",
+            "--name",
+            host,
+            *options,
+        ]
         with (self.folder / f"{host}.log").open("a") as log:
             process = self.processes[host] = self.enter_context(subprocess.Popen(command, stderr=log))
         self.callback(process.send_signal, signal.SIGINT)
@@ -86,6 +96,9 @@ class Site(contextlib.ExitStack):
             return ([each["node"] for each in health["members"]], health["tolerated_failures"]) == ([*ids], 1)
 
         eventually(is_settled, interval_s=0.3)
+
+    def findings(self, kind):
+        return [each for each in json.loads(self.run("health", "--json"))["findings"] if each["kind"] == kind]
 
     def resize(self, count):
         return json.loads(self.run("config", "set-nodes-per-host", count, "--config", self.file, "--json"))
@@ -197,10 +210,10 @@ def test_an_invalid_option_fails_the_command_and_an_invalid_edit_stops_nothing(t
     with Site(tmp_path, hosts=HOSTS[:1]) as site:
         assert site.start(HOSTS[0], "--", "--cache-bytes", "plenty").wait(60) == 2
         assert site.start(HOSTS[0], "--name", "elsewhere").wait(60) == 2
-        assert f"name=elsewhere listed={HOSTS[0]}" in site.log(HOSTS[0])
+        assert f"does not list the host 'elsewhere', only {HOSTS[0]}" in site.log(HOSTS[0])
         site.start(HOSTS[0])
         (tmp_path / HOSTS[0] / "cluster.toml").write_text("[[")
-        eventually(lambda: "cluster.toml not read" in site.log(HOSTS[0]))
+        eventually(lambda: "cluster.toml not used" in site.log(HOSTS[0]))
         site.run("put", "key", "value")
         site.stop(HOSTS[0])
 
@@ -217,3 +230,63 @@ def test_an_edit_that_cannot_work_leaves_the_file_alone(tmp_path, options, error
     before = site.file.read_text()
     result = CliRunner().invoke(main, ["config", "set-nodes-per-host", "2", "--config", str(site.file)])
     assert (result.exit_code, error in result.output, site.file.read_text()) == (2, True, before)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_host_returns_with_an_invalid_file_and_health_says_so(tmp_path, mode):
+    with Site(tmp_path, "--mode", mode) as site:
+        site.start_all()
+        site.run("put", "key", "value")
+        host = HOSTS[0]
+        (tmp_path / host / "cluster.toml").write_text("[[")
+        eventually(lambda: site.findings("config-not-used"))
+        site.run("config", "check", "--config", tmp_path / host / "cluster.toml", "--name", host, code=2)
+        site.stop(host)
+        site.start(host)
+        assert 'status="started with a problem: cluster.toml is not used' in site.log(host)
+        site.wait_for_members(1, 2, 3)
+        [finding] = site.findings("config-not-used")
+        assert (finding["node"], "invalid TOML" in finding["message"]) == (1, True)
+        site.stop(HOSTS[1])
+        assert site.run("get", "key").strip() == "value"
+
+        site.start(HOSTS[1])
+        site.copy()
+        eventually(lambda: not site.findings("config-not-used"))
+
+
+def test_a_second_edit_overtakes_the_first(tmp_path):
+    with Site(tmp_path) as site:
+        site.start_all()
+        site.wait_for_members(1, 2, 3)
+        site.resize(3)
+        site.copy()
+        eventually(lambda: all(site.log(host).count("is not a member yet") >= 2 for host in HOSTS))
+        edit = site.resize(2)
+        site.copy()
+        site.finish(edit)
+        site.wait_for_members(*range(1, 7))
+        eventually(lambda: len(list(tmp_path.glob(f"*/state/{site.base + 3}.unused-*"))) == 3)
+        assert not any("node restarts" in site.log(host) for host in HOSTS)
+
+
+def test_a_node_prints_its_stack_for_the_watchdog_and_exports_its_restarts(tmp_path):
+    with Site(tmp_path, hosts=HOSTS[:1]) as site:
+        host, http = HOSTS[0], f"{HOSTS[0]}:{site.base + 201}"
+        site.start(host, "--listen-http", http)
+        os.kill(first := site.pid(host, 1), signal.SIGUSR1)
+        eventually(lambda: "most recent call first" in site.log(host))
+        os.kill(first, signal.SIGTERM)
+        eventually(lambda: site.log(host).count("event=ready") == 2)
+        with urllib.request.urlopen(f"http://{http}/metrics") as reply:
+            assert b"paxoskv_restarts_total 1.0" in reply.read()
+
+
+def test_the_supervisor_collects_orphans(tmp_path):
+    # Like process 1 of a container, it inherits a process that it has not started.
+    wrapper = ["sh", "-c", f'sleep 1000 & echo $! >{tmp_path}/orphan; exec "$@"', "sh"]
+    with Site(tmp_path, hosts=HOSTS[:1]) as site:
+        site.start(HOSTS[0], wrapper=wrapper)
+        os.kill(orphan := int((tmp_path / "orphan").read_text()), signal.SIGKILL)
+        eventually(lambda: not os.path.exists(f"/proc/{orphan}"))
+        site.stop(HOSTS[0])

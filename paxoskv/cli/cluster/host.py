@@ -1,17 +1,46 @@
-"""`paxoskv host`: run all nodes that cluster.toml lists for this host."""
+"""`paxoskv host`: run all nodes of this host."""
 
-import asyncio
 import os
 import signal
 import socket
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from paxoskv.cli import json_option
+from paxoskv.cli import F, json_option
 from paxoskv.cli.cluster.service import ServiceCommand, exit_now
 from paxoskv.cli.params import config_option
 from paxoskv.server.lifecycle.signals import shutdown_signals
+
+if TYPE_CHECKING:
+    from paxoskv.host.plan import Host
+
+
+def host_options(command: F) -> F:
+    """Add the options that select a host's nodes."""
+    name = click.option(
+        "--name",
+        metavar="HOST",
+        envvar="PAXOSKV_NODE",
+        help="This host's name or address in cluster.toml, or the id of one of its nodes.  [default: the host name]",
+    )
+    data = click.option(
+        "--data",
+        metavar="DIR",
+        envvar="PAXOSKV_DATA",
+        help="Data directory of the host's first node. The others are beside it.  [default: from cluster.toml]",
+    )
+    return config_option(name(data(command)))
+
+
+def describe_host(config_path: Path, name: str | None, data: str | None) -> "Host":
+    """Return the host that these options and this process's variables describe."""
+    from paxoskv.host.plan import DATA, Host
+
+    if data == "":
+        raise click.UsageError("--data is empty; name the first node's directory, or leave the option out")
+    return Host(config_path, (name or socket.gethostname()).strip(), {**os.environ, DATA: data or ""})
 
 
 @click.command(
@@ -19,13 +48,7 @@ from paxoskv.server.lifecycle.signals import shutdown_signals
     short_help="Run all nodes of this host, one for each core to use.",
     context_settings={"ignore_unknown_options": True},  # A node's errors name options of `serve`.
 )
-@config_option
-@click.option(
-    "--name",
-    metavar="HOST",
-    envvar="PAXOSKV_NODE",
-    help="This host's name or address in cluster.toml, or the id of one of its nodes.  [default: the host name]",
-)
+@host_options
 @click.option(
     "--stop-when-safe",
     is_flag=True,
@@ -34,11 +57,16 @@ from paxoskv.server.lifecycle.signals import shutdown_signals
 )
 @json_option("Report an error as one JSON object.")
 @click.argument("options", metavar="[SERVE_OPTION...]", nargs=-1, type=click.UNPROCESSED)
-def host(config_path: Path, name: str | None, stop_when_safe: bool, as_json: bool, options: tuple[str, ...]) -> None:
-    """Run every node that cluster.toml lists for this host, in the foreground until SIGTERM or Ctrl-C.
+def host(
+    config_path: Path, name: str | None, data: str | None, stop_when_safe: bool, as_json: bool, options: tuple[str, ...]
+) -> None:
+    """Run this host's nodes in the foreground until SIGTERM or Ctrl-C.
 
-    A node uses one core. `paxoskv config set-nodes-per-host` changes how many nodes each host has. This command starts
-    the nodes that such an edit adds as soon as the file changes, and restarts a node that fails.
+    The command runs every member in the host's data directories, and starts the nodes that cluster.toml adds as soon as
+    the file changes. It restarts a node that ends or hangs. If the file is invalid or outdated, the members start with
+    their saved settings; `paxoskv config check` finds such a mistake before a rollout.
+
+    A node uses one core. `paxoskv config set-nodes-per-host` changes how many nodes each host has.
 
     The nodes get all other options and all variables of `paxoskv serve`. A variable for an address or for the data
     directory describes the first node. The other nodes use the next ports, and directories named by their client ports.
@@ -54,6 +82,7 @@ def host(config_path: Path, name: str | None, stop_when_safe: bool, as_json: boo
     for each in shutdown_signals():
         signal.signal(each, exit_now)
     # These imports are slow, so they follow the signal handlers.
+    from paxoskv.host.children import Children
     from paxoskv.host.supervisor import Supervisor
     from paxoskv.server.monitoring.logs import NodeLog
     from paxoskv.tools.local.launcher import own_python
@@ -62,9 +91,7 @@ def host(config_path: Path, name: str | None, stop_when_safe: bool, as_json: boo
     command += ["--stop-when-safe"] if stop_when_safe else []
     log = NodeLog("host", "info")
     try:
-        code = asyncio.run(
-            Supervisor(config_path, (name or socket.gethostname()).strip(), command, os.environ, log).run()
-        )
+        code = Supervisor(describe_host(config_path, name, data), Children(command), log).run()
     finally:
         log.flush()
     raise SystemExit(code)

@@ -60,6 +60,11 @@ class Membership:
         """Whether the first map is stored."""
         return bool(self.first_map)
 
+    @property
+    def is_applicant(self) -> bool:
+        """Whether the node comes from an edited cluster.toml, and has neither voted nor been accepted by a voter."""
+        return self.joining and not self.voters and self.file_epoch > 1
+
     @classmethod
     def of_new_disk(cls, identity: Identity) -> "Membership":
         """Return the state of an empty data directory, whose peers will tell whether the cluster is new."""

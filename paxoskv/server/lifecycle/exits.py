@@ -1,9 +1,13 @@
 """The reasons for which a node stops by itself. `run` acts on them once the node no longer sends or votes."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.wire.peer import PeerHello
+
+EXIT_WITHDRAWN: Final = 75
+"""Tells `paxoskv host` that the data directory has never voted, and will never be needed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,4 +36,16 @@ class Relisted:
     source: int
 
 
-Exit = Removed | Superseded | Admitted | Relisted
+@dataclass(frozen=True, slots=True)
+class Edited:
+    """The node waits for its admission, and must restart with a later cluster.toml (`file_choice`)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Withdrawn:
+    """The node waits for its admission, but a later cluster.toml has no place for it (`file_choice`)."""
+
+    reason: str
+
+
+Exit = Removed | Superseded | Admitted | Relisted | Edited | Withdrawn

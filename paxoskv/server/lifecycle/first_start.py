@@ -109,5 +109,5 @@ def _members_in(paths: Iterator[Path]) -> Iterator[tuple[Path, SavedSettings, Cl
         directory = DataDirectory(path)
         with contextlib.suppress(StorageError, ConfigurationError, ValueError):
             saved = directory.read(node_files.SETTINGS, SavedSettings)
-            if saved is not None and saved.node not in saved.departed and directory.has(datafile.FILE):
+            if saved is not None and not saved.is_removed and directory.has(datafile.FILE):
                 yield path, saved, config.from_document(saved.config, Path(saved.config_path))

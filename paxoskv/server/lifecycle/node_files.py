@@ -1,15 +1,18 @@
 """The small files beside a node's database that are read before it is opened."""
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Struct
 
+from paxoskv.core.errors import ConfigurationError
+from paxoskv.server.config import ClusterConfig, from_document
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.errors import refusal, refusal_of_error
-from paxoskv.wire.security.protection import UNSTATED
+from paxoskv.wire.security.protection import UNSTATED, WAIVED
 
 SETTINGS: Final = "node.json"
 TICKET: Final = "join.json"
@@ -39,11 +42,40 @@ class SavedSettings(Struct, frozen=True):
     """`features.OLDEST_PEER_RELEASE` of the release that has last opened the database. Up to 0.5.0, it is empty."""
     protection: str = UNSTATED
     """Whether the node may be open to the network; see `lifecycle.protection`."""
+    file_epoch: int = 0
+    """The oldest cluster.toml that the database accepts. It is below the epoch of `config` until that edit is applied.
+    Releases up to 0.6.0 do not record it."""
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether the cluster has removed this node, and no longer needs it."""
+        return self.node in self.departed
 
     @property
     def has_joined(self) -> bool:
         """Whether the node's id came from the cluster, and not from its entry in cluster.toml."""
         return self.node != self.file_id
+
+    def parse_copy(self) -> ClusterConfig:
+        """Return the node's copy of cluster.toml. Raises ConfigurationError."""
+        try:
+            copy = from_document(self.config, Path(self.config_path))
+        except ValueError as error:
+            raise ConfigurationError(str(error)) from None
+        copy.node(self.node)
+        return replace(copy, is_copy=True, is_insecure=self.protection == WAIVED)
+
+    def find_objection(self, file: ClusterConfig) -> str:
+        """Return why a cluster.toml does not continue the node's own, or "". Raises ConfigurationError."""
+        copy = self.parse_copy()
+        if (file.cluster, file.mode) != (copy.cluster, copy.mode):
+            return (
+                f"{file.path} is for cluster {file.cluster!r} in {file.mode} mode, but node {self.node} belongs to "
+                f"{copy.cluster!r} in {copy.mode} mode"
+            )
+        if file.epoch < (used := self.file_epoch or copy.epoch):
+            return f"{file.path} has epoch {file.epoch}, but node {self.node} has already used epoch {used}"
+        return ""
 
 
 class Ticket(Struct, frozen=True):

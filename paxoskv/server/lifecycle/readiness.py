@@ -5,7 +5,8 @@ after another, and the first node cannot serve until the command has returned. S
 others completes too: at once if the node has never voted, and otherwise after `PEERS_WAIT_S`.
 
 The start of a node that its peers refuse never completes. They run, so waiting for them explains nothing, and a rolling
-restart must fail here before it spreads the mistake to a second node.
+restart must fail here before it spreads the mistake to a second node. It reports the refusal, so that `paxoskv host`
+need not wait for it if another node of the host serves.
 """
 
 import asyncio
@@ -25,10 +26,13 @@ PEERS_WAIT_S: Final = 15.0
 _CHECK_INTERVAL_S: Final = 0.1
 
 
-async def wait_until_started(node: Node, on_catching_up: Callable[[], object] = bool) -> str:
+async def wait_until_started(
+    node: Node, on_catching_up: Callable[[], object] = bool, on_refused: Callable[[], object] = bool
+) -> str:
     """Return once the node's start is complete, with a description of the node's state.
 
     A Raft follower serves only once it has caught up, which has no time limit. `on_catching_up` is called meanwhile.
+    `on_refused` is called while the peers refuse the node, once that has outlasted any reconnection.
     """
     context, peers = node.context, node.peers
     deadline = context.now() + PEERS_WAIT_S
@@ -49,6 +53,8 @@ async def wait_until_started(node: Node, on_catching_up: Callable[[], object] = 
                 deadline = context.now() + PEERS_WAIT_S
             elif context.now() > deadline:
                 return f"started with a problem: {problem}"
+        elif context.now() > deadline:
+            on_refused()
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 

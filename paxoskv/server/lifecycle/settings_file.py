@@ -11,6 +11,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.storage.contract import Storage
 from paxoskv.wire.security.protection import REQUIRED, UNSTATED
 
 _INTERVAL_S: Final = 1.0
@@ -19,9 +20,14 @@ _INTERVAL_S: Final = 1.0
 class SettingsFile:
     """Writes node.json. A failed write is only logged, so that a node with a full disk still serves."""
 
-    def __init__(self, directory: DataDirectory, settings: node_files.SavedSettings, log: Log) -> None:
+    def __init__(
+        self, directory: DataDirectory, settings: node_files.SavedSettings, storage: Storage, log: Log
+    ) -> None:
         self._directory = directory
-        self._settings = replace(settings, oldest_peer_release=OLDEST_PEER_RELEASE)
+        self._storage = storage
+        self._settings = replace(
+            settings, oldest_peer_release=OLDEST_PEER_RELEASE, file_epoch=storage.membership.file_epoch
+        )
         self._log = log
         self._writing = asyncio.Lock()
 
@@ -49,10 +55,11 @@ class SettingsFile:
             await self.record_departures(context, is_removed=False)
 
     async def record_departures(self, context: NodeContext, is_removed: bool) -> None:
-        """Record which nodes of cluster.toml have left, so that they are not started again."""
+        """Record which nodes of cluster.toml have left, so that they are not started again, and the file epoch."""
         current = context.cluster_map
         gone = [node for node in context.config.nodes if node <= current.last_id and node not in current.ids]
         departed = tuple([node for node in gone if is_removed or node != context.id])
-        if departed != self._settings.departed:
-            self._settings = replace(self._settings, departed=departed)
+        settings = replace(self._settings, departed=departed, file_epoch=self._storage.membership.file_epoch)
+        if settings != self._settings:
+            self._settings = settings
             await self.save()

@@ -71,6 +71,11 @@ class MapExchange:
                 disks[node] = disk
         return disks
 
+    def applicant_epochs(self) -> dict[tuple[int, str], int]:
+        """Return the file epoch that each running applicant has reported last, by its id and peer address."""
+        by_time = sorted(self._applicants.items(), key=lambda item: item[1][1])
+        return {(node, address): epoch for (node, epoch, address), _ in by_time}
+
     def _forget_applicants(self) -> None:
         oldest = self._context.now() - _APPLICANT_S_MAX
         self._applicants = {key: seen for key, seen in self._applicants.items() if seen[1] > oldest}

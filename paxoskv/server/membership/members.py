@@ -206,13 +206,14 @@ class Members:
         Raises Unavailable if one cannot be reached at its address, and BadRequest if its certificate is wrong.
         """
         disks = self._peers.maps.applicants(file, must_match)
+        epochs = self._peers.maps.applicant_epochs()
         for node in file.nodes:
             if node.id in disks and node.id not in self._context.cluster_map.ids:
                 await standby.probe(self._context, standby.parse_address(node.peer), node.id)
 
         def plan(current: ClusterMap) -> Target | None:
             try:
-                return move_plan.from_file(current, file, disks, listed)
+                return move_plan.from_file(current, file, disks, listed, epochs)
             except Busy:
                 if self._context.id in [node.id for node in file.nodes]:
                     raise

@@ -160,10 +160,17 @@ def with_addresses(current: ClusterMap, own: Member) -> Target | None:
     return None if tuple(members) == current.members else Target(members, current.replicas)
 
 
-def from_file(current: ClusterMap, file: ApplyFile, disks: Mapping[int, str], listed: Collection[int]) -> Target | None:
+def from_file(
+    current: ClusterMap,
+    file: ApplyFile,
+    disks: Mapping[int, str],
+    listed: Collection[int],
+    epochs: Mapping[tuple[int, str], int] | None = None,
+) -> Target | None:
     """Return the target of a cluster.toml with a raised file epoch. May raise Busy.
 
-    `disks` has the new nodes that are running. The file may replace only the members in `listed`.
+    `disks` has the new nodes that are running. The file may replace only the members in `listed`. `epochs` has
+    the file epochs of all nodes that wait for admission, by id and peer address.
     """
     if file.epoch <= current.config_epoch:
         return None
@@ -175,6 +182,11 @@ def from_file(current: ClusterMap, file: ApplyFile, disks: Mapping[int, str], li
     if len(omitted) > len(new) or any(node not in listed for node in omitted):
         raise BadRequest(f"the file omits the members {named(omitted)}; list them, or use `paxoskv member remove`")
     if absent := [nodes[node] for node in new if node not in disks]:
+        if other := (epochs or {}).get((absent[0].id, absent[0].peer)):
+            raise Busy(
+                f"the new node {absent[0].id} runs with epoch {other}, and this file has epoch {file.epoch}; give its "
+                "host the newest file, apply that one, and restart the node unless `paxoskv host` runs it"
+            )
         raise Busy(f"the new node {absent[0].id} is not running yet with this file and the address {absent[0].peer}")
     members = [
         replace(known[number], zone=node.zone or known[number].zone)

@@ -17,6 +17,7 @@ from paxoskv.server.monitoring.health import Health
 SCALARS: Final = (
     ("clients", "clients", "Open client connections."),
     ("clients_max", "clients_max", "Limit on client connections."),
+    ("restarts_total", "restarts", "Times that `paxoskv host` has restarted this node since its own start."),
     ("requests_in_flight", "operations_in_flight", "Operations that have no result yet."),
     ("keys", "keys", "Approximate number of keys on this node, including tombstones."),
     ("preemptions_total", "engine.preemptions", "Times that a higher ballot or term displaced this node."),

@@ -180,6 +180,11 @@ class View(Struct, frozen=True):
         working = [each for each in self.reports if each.problem is None]
         return {each.node for each in working if each.condition and each.condition.certificate_rejected}
 
+    def lost_without_file(self) -> set[int]:
+        """Return the members that their hosts would not start again with the present cluster.toml."""
+        conditions = {each.node: each.condition for each in self.reports if each.condition}
+        return {node for node, each in conditions.items() if each.file_problem and each.needs_file}
+
     def mtu_black_holes(self) -> set[tuple[int, int]]:
         """Return each pair of running members that has a link, on which either loses its large packets."""
         running = {each.node: each.condition for each in self.reports if each.is_running}

@@ -147,3 +147,8 @@ def to_metadata(starts: Sequence[Start], sightings: Mapping[int, Sighting]) -> d
     """Return what `load_starts` and `load_sightings` read."""
     values = {_STARTS: starts, _SIGHTINGS: sightings, _COMMITS: ()}
     return {name: msgspec.json.encode(value).decode() for name, value in values.items()}
+
+
+def without_sightings() -> dict[str, str]:
+    """Return the metadata with which `load_sightings` finds none."""
+    return {_SIGHTINGS: "{}", _COMMITS: "[]"}

@@ -38,7 +38,7 @@ class PeerHost(Protocol):
     def on_corrupt_frame(self, node: int) -> None:
         """A damaged frame arrived on an outgoing connection."""
 
-    def on_id_taken(self) -> None:
+    def on_id_taken(self, witness: peer.PeerHello | None) -> None:
         """A peer knows this node's id with another data directory."""
 
     def on_reachable(self, node: int) -> None:

@@ -260,7 +260,7 @@ class PeerLink:
                 if error.witness is not None and not cause.kind:  # Release 0.5.0 sends a witness, but no kind.
                     cause = Refusal(node=self._context.id)
                 if isinstance(error, peer.IdTaken):
-                    self._host.on_id_taken()
+                    self._host.on_id_taken(error.witness)
             except Incompatible as error:
                 reason, cause = str(error), error.refusal
             except ProtocolError as error:

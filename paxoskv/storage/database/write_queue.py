@@ -122,6 +122,11 @@ class WriteQueue:
         await self.execute(*schema.upsert_meta(values), pages=1)
         self.meta.update(values)
 
+    async def delete_meta(self, names: Sequence[str]) -> None:
+        """Delete rows of the `meta` table atomically. Call it only from a queued step."""
+        self.meta = {name: value for name, value in self.meta.items() if name not in names}
+        await self.execute(f"DELETE FROM meta WHERE name IN ({','.join('?' * len(names))})", list(names), pages=1)
+
     def record_checkpoint(self, frames: int) -> None:
         """Reset the WAL size estimate after a checkpoint attempt that found `frames` frames (0 if unknown)."""
         if self._rows and frames > 0:
