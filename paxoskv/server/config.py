@@ -144,6 +144,8 @@ class Options:
     """Further names that a request to the API may have in its Host header."""
     rejoin: bool = False
     """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
+    may_add_itself: bool = False
+    """With `--join`, it does so even if the cluster has no member at its address to replace."""
     peer_routes: dict[str, str] = field(default_factory=dict)
     """Maps a peer address to a proxy to dial instead. `paxoskv verify` injects network faults there."""
     base_capacity: Capacity = field(default_factory=Capacity)

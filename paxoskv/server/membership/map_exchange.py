@@ -76,6 +76,14 @@ class MapExchange:
         by_time = sorted(self._applicants.items(), key=lambda item: item[1][1])
         return {(node, address): epoch for (node, epoch, address), _ in by_time}
 
+    def lacks_own_address(self, hello: peer.PeerHello) -> bool:
+        """Whether a peer has sent a map in which no member has this node's peer address."""
+        own = str(self._context.config.node(self._context.id).peer)
+        try:
+            return own not in [member.peer for member in _decode(hello.cluster_map).members]
+        except ProtocolError:
+            return False  # The map of epoch 0 is not sent.
+
     def _forget_applicants(self) -> None:
         oldest = self._context.now() - _APPLICANT_S_MAX
         self._applicants = {key: seen for key, seen in self._applicants.items() if seen[1] > oldest}
