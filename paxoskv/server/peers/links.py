@@ -25,6 +25,8 @@ class PeerLinks:
         self._recorded: dict[int, str] = {}
         """Each member's address in the last map."""
         self._needed_at: dict[int, float] = {}
+        self._overridden: set[int] = set()
+        """The members whose entries in cluster.toml are not used."""
 
     def start(self) -> None:
         """Start connecting."""
@@ -50,10 +52,12 @@ class PeerLinks:
     def open(self, node: int, advertised: str, overrides_file: bool = False) -> None:
         """Open or redirect the link to a node, if it has a valid address.
 
-        One in cluster.toml takes precedence, unless the cluster chose the node's id: the file may mean another node.
+        One in cluster.toml takes precedence, unless a handshake has shown that the file may mean another node.
         """
         context, config = self._context, self._context.config
-        is_listed = node in config.nodes and not (config.is_copy or overrides_file)
+        if overrides_file:
+            self._overridden.add(node)
+        is_listed = node in config.nodes and not (config.is_copy or node in self._overridden)
         text = str(config.nodes[node].peer) if is_listed else advertised
         try:
             address = Address.parse(context.options.peer_routes.get(text, text))
