@@ -164,7 +164,37 @@ async def test_peers_survive_a_crash(kit: Any) -> None:
     assert dict((await kit.open()).peers) == {2: "uuid-2b", 3: "uuid-3"}
 
 
+async def test_forgotten_peers_stay_forgotten_after_a_crash(kit: Any) -> None:
+    storage = await kit.open()
+    await storage.forget_peers()
+    await storage.remember_peer(2, "uuid-2")
+    await storage.remember_peer(3, "uuid-3")
+    await storage.save_metadata({"other": "kept"})
+    await storage.forget_peers()
+    assert dict(storage.peers) == {}
+    await storage.remember_peer(3, "uuid-3b")
+    await kit.crash(storage)
+    storage = await kit.open()
+    assert (dict(storage.peers), storage.metadata["other"]) == ({3: "uuid-3b"}, "kept")
+
+
 # The journal
+
+
+async def test_a_long_replay_lets_the_event_loop_run(sqlite_kit: Any, record_callbacks: Any, monkeypatch: Any) -> None:
+    """The supervisor would otherwise take it for a hang."""
+    monkeypatch.setattr("paxoskv.storage.sqlite.REPLAY_BYTES", 1)
+    storage = await sqlite_kit.open()
+    callbacks = record_callbacks(storage)
+    for sequence in (1, 2, 3):
+        storage.append(sequence, b"row")
+        await callbacks.until_committed(sequence)
+    await sqlite_kit.crash(storage)
+    events: list[str] = []
+    async for _ in (await sqlite_kit.open()).replay():
+        events.append("chunk")
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+    assert events[:5] == ["chunk", "other work"] * 2 + ["chunk"]
 
 
 async def test_rows_come_back_exactly_and_oldest_first(kit: Any, record_callbacks: Any, read_journal: Any) -> None:

@@ -289,6 +289,14 @@ def test_it_is_not_safe_to_stop_a_node_that_could_not_come_back():
     assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [True, True, False]
 
 
+@pytest.mark.parametrize(("problem", "needs_file"), [("", True), ("it is invalid", False), ("it is invalid", True)])
+def test_a_wrong_file_makes_a_stop_unsafe_only_if_the_host_needs_it_to_find_the_node(problem, needs_file):
+    reports = [*linked([])[:2], report(3, [1, 2], file_problem=problem, needs_file=needs_file)]
+    is_safe = not (problem and needs_file)
+    assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [True, True, is_safe]
+    assert kinds(*reports) == [("config-not-used", 3)] * bool(problem)
+
+
 def test_the_clock_of_a_node_that_is_cut_off_is_not_blamed():
     reports = [report(1, [2]), report(2, [1]), report(3, [], clock={"known": False, "offset_s": None})]
     assert kinds(*reports) == [("link-broken", 3)]

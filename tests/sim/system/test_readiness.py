@@ -12,12 +12,12 @@ from sim.system.scripted import run
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 
-async def start(stage, node, within_s=PEERS_WAIT_S + 3):
+async def start(stage, node, within_s=PEERS_WAIT_S + 3, on_refused=bool):
     """Do what `systemctl start` does. Return the node's status, or None if the start does not complete."""
     server, statuses = stage.server(node), []
 
     async def report():
-        statuses.append(await wait_until_started(server.node))
+        statuses.append(await wait_until_started(server.node, on_refused=on_refused))
 
     server.start()
     await stage.world.wait_until(lambda: server.node, 10, poll_s=0.0001)
@@ -62,7 +62,8 @@ def test_a_start_waits_for_the_link_to_a_running_peer(mode):
 def test_a_stopped_cluster_can_be_started_one_node_after_another(mode):
     async def script(stage, kv):
         await stage.stop(1, 2, 3)
-        assert (await start(stage, 1)).startswith("started with a problem: no quorum")
+        status = await start(stage, 1, on_refused=lambda: stage.world.fail("assertion", "no peer refuses"))
+        assert status.startswith("started with a problem: no quorum")
         assert [await start(stage, node, within_s=5) for node in (2, 3)] == ["started"] * 2
 
     run(script, mode)
@@ -87,7 +88,9 @@ def test_the_start_of_a_refused_node_does_not_complete(mode, mistake):
             edit_settings(server, limits={"key_bytes_max": 2000})
         else:
             server = replace_disk(stage, server)
-        assert await start(stage, server, within_s=3 * PEERS_WAIT_S) is None
+        began, refused_at = stage.now, []
+        assert await start(stage, server, 3 * PEERS_WAIT_S, lambda: refused_at.append(stage.now)) is None
+        assert 0 < refused_at[0] - began - PEERS_WAIT_S < 3, "the refusal is reported once it has lasted"
 
     run(script, mode)
 
