@@ -303,7 +303,7 @@ class Site:
         for server in [each for machine in self.machines for each in machine.servers("*.unused-*")]:
             database = server.drive.database
             assert database.membership.joining, "a voter's directory was set aside"
-            assert not (database.journal or database.trimmed or database.records)
+            assert not any([database.journal, database.trimmed, database.records])
         async with self.connect() as kv:
             acknowledged = dict(self.acknowledged)
             found = await asyncio.gather(*map(kv.get, acknowledged))
@@ -328,7 +328,7 @@ def run_site(script, folder, mode="paxos", per_host=1, rejoin=False):
             task.result()
 
     try:
-        with mock.patch.object(systemd, "_notify", lambda message: True):
+        with mock.patch.object(systemd, "_notify", return_value=True):
             run(main, mode, is_formed=False)
     except AssertionError:
         print(*stages[0]._lines, sep="\n")

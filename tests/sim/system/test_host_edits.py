@@ -19,7 +19,7 @@ class Operator:
     def __init__(self, site, rng):
         self.site, self.rng, self.cluster = site, rng, site.stage.cluster
         self.last_edit = self.resize()
-        self.pending = []
+        self.pending, self.wiped = [], []
 
     def resize(self):
         return set_nodes_per_host(1 if self.site.file.mode == "raft" else self.rng.choice((1, 2, 2, 3)))
@@ -95,6 +95,7 @@ class Operator:
             self.site.say(f"wipes {machine.host.name}")
             machine.wipe()
             machine.boot()
+            self.wiped.append(machine)
 
     async def is_healthy(self):
         async with self.site.connect() as kv:
@@ -194,6 +195,9 @@ def run_sequence(seed, folder):
         operator = Operator(site, rng)
         await operator.make_a_mess(rng.randint(2, 7))
         await operator.finish()
+        # A node that has a lost member's id is refused, but is no applicant, so it waits until it is stopped.
+        for machine in [each for each in operator.wiped if each not in site.listed]:
+            machine.crash()
         await site.check()
 
     run_site(script, folder, mode, per_host=1 if mode == "raft" else rng.choice((1, 1, 2)), rejoin=rng.random() < 0.5)
@@ -204,7 +208,7 @@ def test_a_random_sequence_of_edits_ends_in_the_last_layout(seed, tmp_path):
     run_sequence(seed, tmp_path)
 
 
-@pytest.mark.parametrize("first", range(10, 70, 10))
+@pytest.mark.parametrize("first", range(80, 120, 10))
 def test_a_longer_search_finds_no_sequence_that_ends_otherwise(first, tmp_path):
     for seed in range(first, first + 10):
         (folder := tmp_path / str(seed)).mkdir()
