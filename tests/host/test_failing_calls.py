@@ -21,7 +21,7 @@ from host.test_steps import Lines
 
 from paxoskv.host import supervisor
 from paxoskv.host.children import Children
-from paxoskv.host.plan import Host
+from paxoskv.host.directories import Host
 from paxoskv.server.lifecycle.exits import EXIT_WITHDRAWN
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -29,7 +29,9 @@ SYSTEM_MODULES = ("posix", "io", "_io", "_socket")
 PURE = ("fspath", "waitstatus_to_exitcode", "fileno", "detach")
 # Logs each start, and ends when its socket does. SIGUSR2 makes it withdraw.
 NODE = f"""
-import os, select, signal, sys
+import os, select, signal
+if os.path.exists(os.environ["PAXOSKV_DATA"] + "/removed"):
+    os._exit(3)
 signal.signal(signal.SIGUSR2, lambda *_: os._exit({EXIT_WITHDRAWN}))
 with open(os.environ["STARTS"], "a") as starts:
     starts.write(f"{{os.path.basename(os.environ['PAXOSKV_DATA'])}} {{os.getpid()}}\\n")
@@ -133,6 +135,7 @@ def test_a_failure_at_any_system_call_stops_no_node(tmp_path, monkeypatch, syste
     write(first := file_with(tmp_path, 1))
     store_node(tmp_path / "data", first, 1)
     store_node(tmp_path / "7402", file_with(tmp_path, 2), 4, departed=(4,))
+    (tmp_path / "7402/removed").touch()  # Like a real node, the script refuses this directory.
     variables = {"PAXOSKV_DATA": str(tmp_path / "data"), "STARTS": str(starts)}
     monkeypatch.setattr(supervisor, "STARTING_SILENCE_S_MAX", float("inf"))
     monkeypatch.setattr(supervisor, "SILENCE_S_MAX", float("inf"))

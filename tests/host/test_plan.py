@@ -7,7 +7,8 @@ import pytest
 import tomlkit
 
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.host.plan import Host, plan_host
+from paxoskv.host.directories import Host
+from paxoskv.host.plan import plan_host
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files
 from paxoskv.tools import host_layout

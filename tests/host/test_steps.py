@@ -9,7 +9,7 @@ import tomlkit
 from host.test_plan import edited, file_with, store_node
 
 from paxoskv.host import supervisor
-from paxoskv.host.plan import Host
+from paxoskv.host.directories import Host
 from paxoskv.host.supervisor import RESTART_S_MIN, SILENCE_S_MAX, STARTING_SILENCE_S_MAX, Supervisor
 from paxoskv.server.lifecycle.exits import EXIT_WITHDRAWN
 from paxoskv.server.monitoring.logs import Log, format_fields

@@ -14,7 +14,7 @@ from paxoskv.cli.params import config_option
 from paxoskv.server.lifecycle.signals import shutdown_signals
 
 if TYPE_CHECKING:
-    from paxoskv.host.plan import Host
+    from paxoskv.host.directories import Host
 
 
 def host_options(command: F) -> F:
@@ -36,7 +36,7 @@ def host_options(command: F) -> F:
 
 def describe_host(config_path: Path, name: str | None, data: str | None) -> "Host":
     """Return the host that these options and this process's variables describe."""
-    from paxoskv.host.plan import DATA, Host
+    from paxoskv.host.directories import DATA, Host
 
     if data == "":
         raise click.UsageError("--data is empty; name the first node's directory, or leave the option out")

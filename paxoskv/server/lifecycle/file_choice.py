@@ -40,11 +40,11 @@ def choose_file(startup: Startup, options: Options, loads_certificates: bool = T
     Raises ConfigurationError if the file is invalid, and the directory holds no member that can start without it.
     """
     assert startup.host_file is not None
-    startup, member = replace(startup, file=None, file_problem=""), None
+    path, startup, member = startup.host_file, replace(startup, file=None, file_problem=""), None
     with contextlib.suppress(ConfigurationError, StorageError):  # The node's start reports this.
         member = _find_member(startup, options)
     try:
-        proposed = replace(startup, file=config.load(startup.host_file))
+        proposed = replace(startup, file=config.load(path))
         if member is not None and not proposed.must_join():
             _check_file(proposed, member, options, loads_certificates)
     except (ConfigurationError, StorageError) as error:
