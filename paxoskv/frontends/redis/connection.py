@@ -1,6 +1,6 @@
 """The transport side of a Redis connection: reading, writing, flow control and shutdown.
 
-Input is parsed only when the `Pipeline` has no queued commands and the client is reading its replies. Until then it
+Input is parsed only when the `Intake` has no queued commands and the client is reading its replies. Until then it
 is buffered, up to a generous limit: client libraries send a whole pipeline before they read, and resend it if the
 send blocks for too long.
 """
@@ -13,6 +13,7 @@ from paxoskv.core.results import Result
 from paxoskv.frontends.host import Host
 from paxoskv.frontends.login_gate import LoginGate
 from paxoskv.frontends.redis.backlog import Arrival, Backlog
+from paxoskv.frontends.redis.intake import Intake
 from paxoskv.frontends.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.frontends.redis.pipeline import Pipeline, Waiter
 from paxoskv.frontends.redis.session import Session, Sessions
@@ -33,7 +34,7 @@ _IDLE_S: Final = 1.0
 
 
 class RedisConnection(asyncio.Protocol):
-    """Drives a `Pipeline` from a socket."""
+    """Drives an `Intake` and its `Pipeline` from a socket."""
 
     def __init__(self, host: Host, sessions: Sessions) -> None:
         self._host = host
@@ -42,6 +43,7 @@ class RedisConnection(asyncio.Protocol):
         self._session.access = host.access.open_session("")
         self._sender = Sender(host.resources.pauses)
         self._pipeline = Pipeline(self._session, self, self._sender)
+        self._intake = Intake(self._session, self, self._pipeline)
         self._parser = Parser(COMMAND_BYTES_MAX)
         self._socket = ClientSocket()
         self._gate = LoginGate(self._session.access, self._socket)
@@ -71,7 +73,7 @@ class RedisConnection(asyncio.Protocol):
         self._sessions.connections[self] = None
 
     def data_received(self, data: bytes) -> None:
-        if self._pipeline.ended or self._is_draining:
+        if self._intake.ended or self._is_draining:
             return
         self._gate.record_input(len(data), self._refuse_anonymous)
         self._sender.record_read(len(data))
@@ -82,9 +84,9 @@ class RedisConnection(asyncio.Protocol):
             self._throttle()
         else:
             self._parse(data)
-            self._pipeline.arrival = self._pipeline.last_arrival = arrival
+            self._intake.arrival = self._intake.last_arrival = arrival
             if self._parser.is_between_commands() and (stamp := self._sender.last_stamp()) != arrival.stamp:
-                self._pipeline.last_arrival = Arrival(arrival.time, stamp, arrival.epoch)
+                self._intake.last_arrival = Arrival(arrival.time, stamp, arrival.epoch)
             self._advance()
 
     def eof_received(self) -> bool:
@@ -96,6 +98,7 @@ class RedisConnection(asyncio.Protocol):
         self._socket.detach()
         self._sender.transport = None
         self._gate.cancel()
+        self._intake.close()
         self._pipeline.close()
         self._sessions.fair_queue.backlogged.discard(self)
         self._sessions.unparsed_bytes -= self._unparsed.size
@@ -131,7 +134,7 @@ class RedisConnection(asyncio.Protocol):
 
     def queued_bytes(self) -> int:
         """Estimate the size of the commands that have been received, and have not started."""
-        parsed_bytes = self._parsed_bytes_per_command * len(self._pipeline.queued)
+        parsed_bytes = self._parsed_bytes_per_command * len(self._intake.queued)
         return self._unparsed.size + parsed_bytes + self._pipeline.blocked_bytes()
 
     def leave(self) -> "asyncio.Future[None]":
@@ -155,17 +158,18 @@ class RedisConnection(asyncio.Protocol):
     def close(self) -> None:
         """Send the buffered replies, and an error for each unfinished command. Then close."""
         if self._pipeline.pending():
+            self._intake.close()
             self._pipeline.abandon()
             self._socket.write(self._pipeline.take_replies())
         self._socket.close()
 
     def _try_leave(self) -> None:
         """Disconnect, unless a command is unfinished. `_advance` then calls this again."""
-        pipeline, lingering = self._pipeline, self._leaving
+        intake, pipeline, lingering = self._intake, self._pipeline, self._leaving
         if lingering is None:
             return
         runs_input = self._is_draining and not self._host.stopping
-        while pipeline.queued and not (runs_input or pipeline.pending() or pipeline.ended) and self._socket.is_writable:
+        while intake.queued and not (runs_input or pipeline.pending() or intake.ended) and self._socket.is_writable:
             self.run_slot()  # The host is stopping, so the commands get an error that is safe to retry.
         transport = self._socket.transport
         is_open = transport is not None and not transport.is_closing()
@@ -188,7 +192,7 @@ class RedisConnection(asyncio.Protocol):
             except OSError:  # The client has already disconnected.
                 transport.abort()
 
-    # Called by the pipeline and the fair queue.
+    # Called by the intake, the pipeline and the fair queue.
 
     def is_closed(self) -> bool:
         return self._socket.is_closed()
@@ -208,27 +212,27 @@ class RedisConnection(asyncio.Protocol):
 
     def _advance(self, has_slot: bool = False) -> None:
         """Write replies and start commands until the pipeline is blocked or must yield to other connections."""
-        pipeline, fair_queue = self._pipeline, self._sessions.fair_queue
-        queued = pipeline.queued
+        intake, pipeline, fair_queue = self._intake, self._pipeline, self._sessions.fair_queue
+        queued = intake.queued
         while True:
             if pipeline.has_replies():
                 self._socket.write(pipeline.take_replies())
             started = 0
             if queued and self._socket.is_writable:
                 if len(queued) == 1:  # A single command does not wait behind other clients' pipelines.
-                    started = pipeline.start_commands(fair_queue.share)
+                    started = intake.start_commands(fair_queue.share)
                 elif has_slot or fair_queue.try_admit(self):
-                    started = pipeline.start_commands(fair_queue.share)
+                    started = intake.start_commands(fair_queue.share)
                     fair_queue.charge(started)
                     has_slot = False
             pipeline.submit()
             if not (pipeline.has_replies() or (started and queued)):
                 break
-        if queued and not pipeline.ended:
+        if queued and not intake.ended:
             fair_queue.backlogged.add(self)
         else:
             fair_queue.backlogged.discard(self)
-        if (pipeline.ended or (self._half_closed and not self._has_waiting_input())) and not pipeline.pending():
+        if (intake.ended or (self._half_closed and not self._has_waiting_input())) and not pipeline.pending():
             self.close()
         elif self._unparsed.size or not self._socket.wants_input:
             self._throttle()
@@ -242,24 +246,21 @@ class RedisConnection(asyncio.Protocol):
     # Input.
 
     def _has_waiting_input(self) -> bool:
-        return bool(self._pipeline.queued or self._unparsed.size) or self._parser.has_more
+        return bool(self._intake.queued or self._unparsed.size) or self._parser.has_more
 
     def _can_parse_buffer(self) -> bool:
         return (
-            self._unparsed.size > 0
-            and self._socket.is_writable
-            and not self._pipeline.queued
-            and not self._pipeline.ended
+            self._unparsed.size > 0 and self._socket.is_writable and not self._intake.queued and not self._intake.ended
         )
 
     def _parse(self, data: bytes) -> None:
         try:
-            self._pipeline.queued.extend(self._parser.feed(data))
+            self._intake.queued.extend(self._parser.feed(data))
         except RespError as error:
-            self._pipeline.queued.extend(error.commands)
-            self._pipeline.queue_protocol_error(str(error))
-        if data and self._pipeline.queued:
-            self._parsed_bytes_per_command = len(data) // len(self._pipeline.queued)
+            self._intake.queued.extend(error.commands)
+            self._intake.queue_protocol_error(str(error))
+        if data and self._intake.queued:
+            self._parsed_bytes_per_command = len(data) // len(self._intake.queued)
         kept_bytes = self._parser.kept_bytes()
         if kept_bytes > SMALL_BYTES or self._holds_partial_request:
             self._holds_partial_request = self._host.resources.partial_requests.record(self._parser.discard, kept_bytes)
@@ -268,11 +269,11 @@ class RedisConnection(asyncio.Protocol):
 
     def _resume(self) -> None:
         self._resume_scheduled = False
-        if self._parser.has_more and not self._pipeline.ended:
+        if self._parser.has_more and not self._intake.ended:
             self._parse(b"")
         elif self._can_parse_buffer():
             chunk, arrival = self._unparsed.take(_PARSE_CHUNK_BYTES)
-            self._pipeline.arrival = self._pipeline.last_arrival = arrival
+            self._intake.arrival = self._intake.last_arrival = arrival
             self._sessions.unparsed_bytes -= len(chunk)
             self._parse(chunk)
         self._advance()

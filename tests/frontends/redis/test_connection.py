@@ -57,7 +57,7 @@ async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(se
     last.write(SET_BEGUN + bytes(400_000))
     await eventually_async(lambda: server.connections[1]._parser._discards)
     stale.write(b"\r\nSET within value\r\n".ljust(50_000) + b"\r\nINCR k\r\nGET k\r\nQUIT\r\n")
-    await eventually_async(lambda: server.connections[1]._pipeline.ended)
+    await eventually_async(lambda: server.connections[1]._intake.ended)
     slow.write(bytes(100_000) + b"\r\n")
     assert await slow_reader.readline() == b"+OK\r\n"
     last.write(bytes(50_000) + b"\r\n")
@@ -233,7 +233,7 @@ async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(server
         await asyncio.sleep(0)
     expected = b"+OK\r\n$1\r\n1\r\n+OK\r\n:3\r\n$1\r\n3\r\n+OK\r\n$1\r\n5\r\n+OK\r\n*2\r\n$1\r\n3\r\n$1\r\n7\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert not server.connections[0]._pipeline._order.lines
+    assert not server.connections[0]._pipeline.order.lines
 
 
 @pytest.mark.parametrize("command", [b"MGET a a", b"EXISTS a b a", b"MSET a 1 a 2"])

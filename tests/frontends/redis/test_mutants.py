@@ -5,22 +5,22 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.core.operations import GET
 
-PIPELINE = "paxoskv.frontends.redis.pipeline:Pipeline."
+INTAKE = "paxoskv.frontends.redis.intake:Intake."
 WRITE = "paxoskv.frontends.redis.atomic.batch:_conditional_write"
 SELECT = "After a failed SELECT, no command reaches database 0."
 COMMIT = "A transaction commits only if its key is unchanged."
 WATCHED = "WATCH k;MULTI;{};EXEC"
 SCENARIOS = {
     Mutant(
-        "select_not_recorded", SELECT, PIPELINE + "_refuse", "select_failed = True", "select_failed = False"
+        "select_not_recorded", SELECT, INTAKE + "_refuse", "select_failed = True", "select_failed = False"
     ): "SELECT 1;FLUSHDB",
-    Mutant("select_not_checked", SELECT, PIPELINE + "_admit", "spec.accesses_data", "False"): "SELECT 1;DEL k",
+    Mutant("select_not_checked", SELECT, INTAKE + "_admit", "spec.accesses_data", "False"): "SELECT 1;DEL k",
     Mutant("unconditional_put", COMMIT, WRITE, "version, write", "None, write"): WATCHED.format("SET k 1"),
     Mutant("unconditional_delete", COMMIT, WRITE, ", condition=version", ""): WATCHED.format("DEL k"),
     Mutant(
         "refusal_forgotten",
         "A refused command aborts its transaction.",
-        PIPELINE + "_refuse",
+        INTAKE + "_refuse",
         "transaction.failed = True",
         "transaction.failed = False",
     ): "MULTI;SET k 1;SET other 1;EXEC",

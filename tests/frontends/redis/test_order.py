@@ -339,6 +339,7 @@ async def test_a_command_that_cannot_start_refuses_only_the_writes_behind_it(ser
     assert (before, behind, read) == (["+OK", "+OK"], NOT_SENT, ":1")
 
 
+INTAKE = "paxoskv.frontends.redis.intake:Intake."
 PIPELINE = "paxoskv.frontends.redis.pipeline:Pipeline."
 G6 = "The writes behind a failure are refused."
 FAILURES = {
@@ -348,7 +349,7 @@ FAILURES = {
     Mutant("refusal_ignored", G6, PIPELINE + "_start_step", "self.stalls.refuse_writes()", "pass"): (
         "SET a 1 EX 9;SET pointer 1"
     ),
-    Mutant("order_changes_early", G6, PIPELINE + "_must_wait", "_CHANGES_RULES", "rights.CHANGES_USER"): (
+    Mutant("order_changes_early", G6, INTAKE + "_must_wait", "_CHANGES_RULES", "rights.CHANGES_USER"): (
         "SET page 1;SET pointer 1;CLIENT ORDER KEY"
     ),
 }

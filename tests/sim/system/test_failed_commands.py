@@ -16,6 +16,7 @@ from sim.system.test_batches import GATEWAY, HOSTS, MODES, NODE, SETS, _whole_ba
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 from sim.system.test_outages import SLOWEST_S, key_in, send_steadily
 
+INTAKE = "frontends.redis.intake:Intake."
 PIPELINE = "frontends.redis.pipeline:Pipeline."
 BATCH = "frontends.redis.atomic.batch:Batch."
 rules = Rules()
@@ -63,7 +64,7 @@ def test_writes_far_behind_a_failure_are_refused_too(mode, host):
     run(script, mode)
 
 
-@rules.catches("G6", "any error", PIPELINE + "_refuse", "status in _CLUSTER_FAILURES", "True", *NODE)
+@rules.catches("G6", "any error", INTAKE + "_refuse", "status in CLUSTER_FAILURES", "True", *NODE)
 @rules.catches("G6", "any order", PIPELINE + "_refuse_writes_after", " and self._session.full_order", "", *NODE)
 @MODES
 @HOSTS

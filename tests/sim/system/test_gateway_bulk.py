@@ -9,6 +9,7 @@ from sim.system.gateways import Redis, codes, start_gateway
 from sim.system.scripted import run
 from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
+INTAKE = "frontends.redis.intake:Intake."
 PIPELINE = "frontends.redis.pipeline:Pipeline."
 STEPS = ["INCR n", "GETV n"]
 """Each of these takes a step of its own, because GETV joins no batch."""
@@ -96,7 +97,7 @@ def test_a_line_does_not_go_on_after_a_pause_that_has_outlasted_its_timeout(orde
     run(script)
 
 
-@rules.catches("bulk", "no window", PIPELINE + "start_commands", "+= _size_of(command)", "+= 0", "KEY")
+@rules.catches("bulk", "no window", INTAKE + "start_commands", "+= _size_of(command)", "+= 0", "KEY")
 @pytest.mark.parametrize("order", ["FULL", "KEY"])
 def test_a_pipeline_that_the_link_cannot_carry_within_one_timeout_succeeds(order):
     async def script(stage, kv):

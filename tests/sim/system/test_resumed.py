@@ -113,7 +113,7 @@ def test_after_a_short_pause_only_the_writes_of_closed_connections_are_dropped(m
     run(script, mode)
 
 
-@catches("all are as young as the last", "frontends.redis.pipeline:Pipeline._next_arrival", "== 1", "> 0", "KEY", b":1")
+@catches("all are as young as the last", "frontends.redis.intake:Intake._next_arrival", "== 1", "> 0", "KEY", b":1")
 @pytest.mark.parametrize(("order", "last"), [("KEY", b":1"), ("FULL", b"-UNAVAILABLE")])
 def test_reads_and_a_last_write_from_the_end_of_a_long_pause_run(order, last):
     """That write is refused if its connection keeps the full order, and an earlier write was refused (G6)."""
