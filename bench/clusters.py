@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -9,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
+import paxoskv.sync
 from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.address import Address
 from paxoskv.tools.compare.load import Load, Measurement
@@ -16,6 +18,8 @@ from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
 from paxoskv.tools.compare.scenarios.more_nodes import CLIENTS_PER_NODE
 from paxoskv.tools.compare.system import Layout, System, node_folders
+from paxoskv.tools.local.gateway import LocalGateway
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 MODES: Final = {"paxos": Leaderless, "raft": Raft}
 _CONNECT_S: Final = 60.0
@@ -73,6 +77,21 @@ def running(system: AnySystem, nodes: int = 3, zones: int = 0) -> Iterator[AnySy
             yield system
         finally:
             system.stop()
+
+
+@contextlib.contextmanager
+def running_with_gateway() -> Iterator[tuple[LocalCluster, LocalGateway]]:
+    """Run three nodes in Paxos mode, and a gateway, in a temporary directory."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        cluster = LocalCluster(prepare(Path(folder, "cluster"), 3, free_base_port(3), "paxos"))
+        stack.callback(cluster.stop_all)
+        cluster.start_all()
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            kv.atomic().put("a", "").put("b", "").commit()  # Waits until the new cluster has enabled its features.
+        gateway = LocalGateway(cluster.endpoints, Path(folder, "gateway.log"), os.environ)
+        gateway.start()
+        stack.callback(gateway.kill)
+        yield cluster, gateway
 
 
 def stall_disk(system: Mode, node: int, active: bool) -> None:

@@ -14,13 +14,11 @@ Each figure is the median of five interleaved rounds. This needs redis-benchmark
 
 import asyncio
 import csv
-import os
 import resource
 import shutil
 import signal
 import statistics
 import subprocess
-import tempfile
 import time
 import uuid
 from collections.abc import Awaitable, Callable
@@ -33,10 +31,11 @@ import click
 
 import paxoskv
 import paxoskv.sync
+from bench.clusters import running_with_gateway
 from bench.measuring import Figures, command, interleave, median_ratio, show
 from paxoskv.tools.compare.processes import usage
 from paxoskv.tools.local.gateway import LocalGateway
-from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local.launcher import LocalCluster
 
 _CALLERS: Final = 8
 _INTERVAL_S: Final = 0.02
@@ -131,7 +130,6 @@ def _drive(port: int, pids: list[int], requests: int, metric: str, *arguments: s
 def _preferred_port(cluster: LocalCluster) -> int:
     calls: list[paxoskv.Call] = []
     with paxoskv.sync.connect(cluster.endpoints, on_call=calls.append, timeout=30) as kv:
-        kv.atomic().put("a", "").put("b", "").commit()  # Waits until the new cluster has enabled its features.
         kv.put("a", "")
     assert calls[-1].node is not None
     return int(calls[-1].node.rpartition(":")[2])
@@ -170,19 +168,8 @@ def measure(quick: bool) -> Figures:
     """Start a cluster and a gateway, and return all figures."""
     if shutil.which("redis-benchmark") is None:
         raise click.ClickException("redis-benchmark is not installed; on Debian: apt-get install redis-tools")
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = LocalCluster(prepare(Path(folder, "cluster"), 3, free_base_port(3), "paxos"))
-        try:
-            cluster.start_all()
-            direct_port = _preferred_port(cluster)
-            gateway = LocalGateway(cluster.endpoints, Path(folder, "gateway.log"), os.environ)
-            gateway.start()
-            try:
-                return _compare(cluster, gateway, direct_port, quick)
-            finally:
-                gateway.kill()
-        finally:
-            cluster.stop_all()
+    with running_with_gateway() as (cluster, gateway):
+        return _compare(cluster, gateway, _preferred_port(cluster), quick)
 
 
 main = command(__doc__, measure, lambda figures: show(figures, "Through a gateway", "value", digits=2))

@@ -8,22 +8,18 @@ and the median of five interleaved rounds.
 """
 
 import asyncio
-import os
 import random
 import statistics
-import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import click
 
 import paxoskv.sync
+from bench.clusters import running_with_gateway
 from bench.measuring import Figures, command, interleave, median_ratio, show
-from paxoskv.tools.local.gateway import LocalGateway
-from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 _KEYS: Final = 10_000
 _VALUE: Final = "v" * 100
@@ -111,22 +107,11 @@ def _compare(ports: dict[str, int], quick: bool) -> Figures:
 
 def measure(quick: bool) -> Figures:
     """Start a cluster and a gateway, and return all figures."""
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = LocalCluster(prepare(Path(folder, "cluster"), 3, free_base_port(3), "paxos"))
-        try:
-            cluster.start_all()
-            with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-                kv.atomic().put("a", "").put("b", "").commit()  # Waits until the new cluster has enabled its features.
-                kv.put_many({str(key): _VALUE for key in range(_KEYS)})
-            gateway = LocalGateway(cluster.endpoints, Path(folder, "gateway.log"), os.environ)
-            gateway.start()
-            try:
-                node_port = int(cluster.endpoints[0].rpartition(":")[2])
-                return _compare({"gateway": gateway.redis.port, "node": node_port}, quick)
-            finally:
-                gateway.kill()
-        finally:
-            cluster.stop_all()
+    with running_with_gateway() as (cluster, gateway):
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            kv.put_many({str(key): _VALUE for key in range(_KEYS)})
+        node_port = int(cluster.endpoints[0].rpartition(":")[2])
+        return _compare({"gateway": gateway.redis.port, "node": node_port}, quick)
 
 
 main = command(__doc__, measure, lambda figures: show(figures, "Commands per second", "value", digits=2))
