@@ -11,12 +11,14 @@ from typing import NoReturn
 import pytest
 import redis
 from harness.gateways import redis_ports
+from harness.native import NativeConnection, node_in_thread
 from harness.redis_server import Host, InProcessWorker, Server, start_script_worker
 from harness.shared import SharedCluster
 from harness.waiting import eventually
 
 from paxoskv.frontends.redis.atomic.executor import Executor
 from paxoskv.tools.local.launcher import LocalCluster, free_ports
+from paxoskv.wire import users
 
 
 @pytest.fixture
@@ -49,6 +51,18 @@ def redis_client(ports: list[int]) -> Iterator[redis.Redis]:
     with redis.Redis(port=ports[0]) as client:
         client.flushall()
         yield client
+
+
+@pytest.fixture(scope="module")
+def address(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, int]]:
+    """A node with the test module's `USERS`, of which the first is the admin "root". Their password is "pw"."""
+    with node_in_thread(tmp_path_factory.mktemp("node")) as (_, address):
+        with NativeConnection(address) as connection:
+            for name, rights in request.module.USERS.items():
+                connection.call(users.ADD, users.UserChange(name, "pw", rights, scripts=True))
+                connection.call(users.LOGIN, ("root", "pw"))
+        start_script_worker(address[1], username="root", password="pw")
+        yield address
 
 
 def _skip_outside_ci(reason: str) -> NoReturn:

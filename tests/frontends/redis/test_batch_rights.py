@@ -4,12 +4,9 @@ import asyncio
 from unittest import mock
 
 import pytest
-from harness.native import NativeConnection, node_in_thread
-from harness.redis_server import start_script_worker
 from harness.scripted_redis import Client
 
 from paxoskv.transactions import transaction as layer
-from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 
 USERS = {
@@ -20,17 +17,6 @@ USERS = {
 }
 KEYS = ["k1", "k2", "k3", "hidden"]
 INCREMENT = "return redis.pcall('incr', KEYS[1])"
-
-
-@pytest.fixture(scope="module")
-def address(tmp_path_factory):
-    with node_in_thread(tmp_path_factory.mktemp("node")) as (_, address):
-        with NativeConnection(address) as connection:
-            for name, rights in USERS.items():
-                connection.call(users.ADD, users.UserChange(name, "pw", rights, scripts=True))
-                connection.call(users.LOGIN, ("root", "pw"))
-        start_script_worker(address[1], username="root", password="pw")
-        yield address
 
 
 @pytest.fixture

@@ -5,12 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from harness.native import NativeConnection, node_in_thread
-from harness.redis_server import start_script_worker
 
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.frontends.redis.commands import TABLE
-from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 
 USERS = {
@@ -22,17 +19,6 @@ USERS = {
 }
 COMMANDS = [each for parent in TABLE.values() for each in parent.subcommands.values() or [parent]]
 SCRIPT = "return redis.call('incr', KEYS[1])"
-
-
-@pytest.fixture(scope="module")
-def address(tmp_path_factory):
-    with node_in_thread(tmp_path_factory.mktemp("node")) as (_, address):
-        with NativeConnection(address) as connection:
-            for name, rights in USERS.items():
-                connection.call(users.ADD, users.UserChange(name, "pw", rights, scripts=True))
-                connection.call(users.LOGIN, ("root", "pw"))
-        start_script_worker(address[1], username="root", password="pw")
-        yield address
 
 
 @pytest.fixture
