@@ -332,6 +332,23 @@ async def test_a_read_that_fails_with_another_connections_write_refuses_the_writ
     assert (lines[0].split()[0], lines[-1]) == ("-UNAVAILABLE", NOT_SENT)
 
 
+async def test_a_batch_that_is_cut_short_does_not_fail_on_the_key_of_a_command_that_it_has_dropped(server, host):
+    """That error belonged to no command, and the queue of a bulk batch then never answered again."""
+    host.values[b"large"] = b"x" * 600_000, 1, 0
+    first_read = [None]
+
+    def fail_the_later_reads(operation):
+        if operation.key != b"page":
+            return None
+        return first_read.pop() if first_read else Result(errors.Unavailable.status, b"because", 0)
+
+    host.judge = fail_the_later_reads
+    writes = ";".join([f"SET {number} v" for number in range(LONG)])
+    replies = await send(server, "STRLEN large;" * 3 + f"GET page;{writes}")
+    await eventually_async(replies.done)
+    assert replies.result() == [":600000"] * 3 + ["-UNAVAILABLE because"] + [NOT_SENT] * LONG
+
+
 async def test_a_command_that_cannot_start_refuses_only_the_writes_behind_it(server, host):
     host.is_time_known = False
     *before, failed, behind, read = await replies_to(server, "SET a 1;SET b 1;SET page 1 EX 9;SET pointer 1;EXISTS b")
