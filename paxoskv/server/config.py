@@ -134,7 +134,7 @@ class Options:
     trace_bytes: int = 16 * 1024 * 1024
     """Maximum size of the trace, including the rotated file."""
     redis_serial: bool = True
-    """Run the commands of each Redis connection one at a time."""
+    """Have the commands of each Redis connection take effect in their order."""
     listen_http: Address | None = None
     http_tls: bool = False
     """Serve the HTTP port over TLS, with the node's certificate."""
