@@ -27,7 +27,7 @@ class Contention:
     """
 
     def __init__(
-        self, timeline: Timeline, configuration: Configuration, carrier: CallCarrier, workload: Workload
+        self, timeline: Timeline, configuration: Configuration, carrier: CallCarrier, workload: Workload, replicas: int
     ) -> None:
         self._timeline = timeline
         self._carrier = carrier
@@ -35,6 +35,10 @@ class Contention:
         self._timeout_s = max(_TIMEOUT_S_MIN, _TIMEOUT_ROUNDS * configuration.round_s)
         self._may_time_out = 0 < configuration.log_bytes <= _SHORT_LOG_BYTES
         """Under load, a follower behind a tiny Raft log gets only snapshots, which lose its results."""
+        is_evicted_at_once = replicas == 1 and configuration.cache_bytes == 1
+        self._think_s = configuration.round_s if is_evicted_at_once else 0.0
+        """A sole replica that caches nothing writes each time under a new ballot, without using the network. Its
+        clients must pause, or no other node could learn a ballot in time to forward to it or to exceed it."""
         self._rng = configuration.new_rng("contention")
         self._keys = self._rng.sample(workload.keys, min(2, len(workload.keys)))
         self._clients: dict[RecordedCall, int] = {}
@@ -78,5 +82,5 @@ class Contention:
             self._unserved.discard(client)
         elif self._timeline.now > call.start + 0.9 * self._timeout_s and not self._may_time_out:  # Clocks drift.
             self._starved = f"{_REQUESTS[client]} through node {call.node} starved for {self._timeout_s:.0f} s"
-        pause_s = 0.0 if call.outcome == OK else self._rng.uniform(0, _PAUSE_S_MAX)
+        pause_s = self._think_s if call.outcome == OK else self._rng.uniform(0, _PAUSE_S_MAX)
         self._timeline.after(pause_s, self._issue, client, call.node)

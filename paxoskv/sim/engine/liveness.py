@@ -132,7 +132,8 @@ class Liveness:
 
     def _probe_contention(self) -> None:
         """Require transactions and plain writes to succeed while others keep their keys busy (X13 to X15)."""
-        contention = Contention(self._timeline, self._configuration, self._carrier, self._workload)
+        replicas = self._members.cluster_map.replicas
+        contention = Contention(self._timeline, self._configuration, self._carrier, self._workload, replicas)
         if starved := contention.run(list(self._replicas), _CATCHING_UP_S_MAX):
             raise LivenessError(f"after the faults {starved}")
 
