@@ -1,8 +1,8 @@
 """Finds the data directories of a host, and the nodes in them. This must work without a valid cluster.toml.
 
 `PAXOSKV_DATA` names the directory of the host's first node. The others are beside it, and are named by their client
-ports. Without that variable, the file's entries name the directories, and the default places are searched if the file
-has none. A directory with any other name, such as `7402.old`, is never used, so renaming one takes it out of service.
+ports. Without that variable, the file's entries name the directories, and the default places are searched too.
+A directory with any other name, such as `7402.old`, is never used, so renaming one takes it out of service.
 """
 
 import contextlib
@@ -38,15 +38,6 @@ class Host(NamedTuple):
         except ValueError as error:
             raise ConfigurationError(f"{DATA}: {error}") from None
 
-    def find_addresses(self, file: ClusterConfig) -> set[str]:
-        """Return the hosts in a file's peer addresses that this host's name matches."""
-        if self.name.isdecimal():
-            named = [each for each in file.nodes.values() if each.id == int(self.name)]
-        else:
-            named = [each for each in file.nodes.values() if file_entry.is_named(each, self.name)]
-            named = named or [each for each in file.nodes.values() if file_entry.has_name(each, self.name)]
-        return {each.peer.host.lower() for each in named}
-
 
 class Resident(NamedTuple):
     """The node in a data directory, with the copy of cluster.toml that it last ran with."""
@@ -60,20 +51,25 @@ class Resident(NamedTuple):
         """The node's entry in that copy."""
         return self.copy.node(self.saved.node)
 
+    @property
+    def has_own_name(self) -> bool:
+        """Whether the directory has a name that its node would have been given, unlike a copy that is named by date."""
+        names = (str(self.own.client.port), Path(self.own.data_setting.text).name, f"node-{self.saved.file_id}")
+        return self.data.name in names
+
 
 def find_residents(host: Host, file: ClusterConfig | None, listed: Collection[Path]) -> list[Resident]:
     """Return the nodes in the host's directories, with the likeliest first. `listed` are certain to be the host's."""
     if first := host.first_directory:
         paths = [first, *_list_numbered_beside([first, *listed]), *listed]
     else:
-        paths = [*listed, *_list_numbered_beside(listed)]
+        paths = [*listed, *_list_numbered_beside(listed), *_search_default_places(host)]
     found = [each for path in dict.fromkeys(paths) if (each := _read_resident(path))]
-    if not (first or listed):
-        found = list(_search_default_places(host))
+    found = [each for each in found if each.data in (first, *listed) or each.has_own_name]
 
     # Several hosts or clusters may share a parent directory.
     files = [each.copy for each in found] + ([file] if file else [])
-    addresses = {address for each in files for address in host.find_addresses(each)}
+    addresses = {address for each in files for address in file_entry.find_hosts(each, host.name)}
     addresses |= {each.own.peer.host.lower() for each in found if each.data == first}
 
     def is_own(each: Resident) -> bool:
@@ -104,14 +100,14 @@ def _list_numbered_beside(paths: Iterable[Path]) -> list[Path]:
     return [path for parent in parents for path in sorted(parent.glob("[0-9]*")) if path.name.isdecimal()]
 
 
-def _search_default_places(host: Host) -> Iterator[Resident]:
-    """Yield the nodes that have run with this file, beside it or in the units' directory. A moved copy is skipped."""
+def _search_default_places(host: Host) -> Iterator[Path]:
+    """Yield the directories beside the file or under the units' one, in which a node has run with this file."""
     beside = host.path.parent
     for parent in (beside, *sorted(beside.glob("*/")), Path(STATE_DIRECTORY)):
         for each in filter(None, map(_read_resident, filter(_has_default_name, sorted(parent.glob("*/"))))):
             with contextlib.suppress(ConfigurationError):
                 if each.copy.path == host.path.absolute() and each.own.data.parent == parent.absolute():
-                    yield each
+                    yield each.data
 
 
 def _has_default_name(path: Path) -> bool:

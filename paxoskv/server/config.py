@@ -202,7 +202,7 @@ def load(path: Path) -> ClusterConfig:
         raise ConfigurationError(
             f"{path} cannot be read: {error.strerror}; give a cluster.toml that this process may read"
         ) from None
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise ConfigurationError(f"{path}: {error}") from None
 
 

@@ -1,23 +1,30 @@
 """`paxoskv config check`, and the choice between cluster.toml and a member's saved copy that it predicts."""
 
 import json
+import shutil
 
 import pytest
 import tomlkit
 from click.testing import CliRunner
-from host.test_plan import SPOILED, edited, file_with, store_node
+from harness.examples import assert_shown, invoke, transcript
+from harness.manual import example
+from host.test_plan import SPOILED, edited, file_with, invalid, store_node
+from msgspec import structs
 
 from paxoskv.cli import main
 from paxoskv.server.config import Options
+from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.file_choice import choose_file
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.storage.directory import datafile
 from paxoskv.tools import host_layout
 from paxoskv.wire.security.protection import WAIVED
 
+GUIDE = "docs/guides/hosts.md"
 
-def with_tls(file):
-    return edited(file, nodes=[each | {"tls_dir": "certs"} for each in file.document["nodes"]])
+
+def with_tls(file, directory="certs"):
+    return edited(file, nodes=[each | {"tls_dir": directory} for each in file.document["nodes"]])
 
 
 FAULTS = {name: fault for name, fault in SPOILED.items() if name != "unset variable"} | {
@@ -43,9 +50,9 @@ def check(file, *options):
     return CliRunner().invoke(main, ["config", "check", "--config", str(write(file).path), "--name", "a", *options])
 
 
-def choose(file, options=None):
-    startup = Startup(None, 0, {"data": str(file.path.parent / "data")}, host="a:7401", host_file=write(file).path)
-    return choose_file(startup, options or Options())
+def choose(file, name="a:7401"):
+    startup = Startup(None, 0, {"data": str(file.path.parent / "data")}, host=name, host_file=write(file).path)
+    return choose_file(startup, Options())
 
 
 def test_the_plan_tells_members_from_new_and_omitted_nodes(tmp_path):
@@ -59,7 +66,7 @@ def test_the_plan_tells_members_from_new_and_omitted_nodes(tmp_path):
         (4, 7402, "new"),
         (7, 7403, "omitted"),
     ]
-    assert f"node 4: port 7402, {tmp_path}/7402, starts empty" in check(file).stdout
+    assert f"node 4: port 7402, {tmp_path}/7402, has no data" in check(file).stdout
     assert not (tmp_path / "7402").exists()
 
 
@@ -81,9 +88,47 @@ def test_a_file_from_before_tls_does_not_turn_it_off(tmp_path):
     assert choose(plain).resolve()[0].node(1).tls_dir == tmp_path / "certs"
 
 
-def test_a_file_whose_certificates_are_missing_is_not_used(tmp_path):
+def test_missing_certificates_keep_the_old_ones_in_use_but_never_plain_text(tmp_path):
     store_member(tmp_path / "data", plain := file_with(tmp_path, 1), 1)
-    assert "certs" in choose(with_tls(plain)).file_problem
+    assert choose(with_tls(plain)).resolve()[0].node(1).tls_dir == tmp_path / "certs"
+    shutil.rmtree(tmp_path / "data")
+    store_member(tmp_path / "data", with_tls(plain), 1)
+    assert "typo" in choose(with_tls(plain, "typo")).file_problem
+
+
+def test_a_node_that_runs_with_its_copy_does_not_take_its_id_on_another_host(tmp_path):
+    store_member(tmp_path / "data", file := file_with(tmp_path, 1), 1)
+    chosen = choose(invalid(file))
+    write(edited(file, epoch=2, nodes=file_with(tmp_path, 1, hosts="dbc").document["nodes"]))
+    assert "does not list node 1" in choose_file(chosen, Options()).file_problem
+
+
+@pytest.mark.parametrize("name", ["a", "a:7400"])
+def test_a_name_from_before_an_edit_still_selects_the_node(tmp_path, name):
+    store_member(tmp_path / "data", file_with(tmp_path, 1), 1)
+    chosen = choose(edited(file_with(tmp_path, 3), epoch=2), name)
+    assert (chosen.file_problem, chosen.entry.id) == ("", 1)
+
+
+def test_a_node_that_has_joined_keeps_its_saved_addresses_with_the_copy(tmp_path):
+    store_member(tmp_path / "data", file := file_with(tmp_path, 1), 1)
+    settings = tmp_path / "data" / node_files.SETTINGS
+    saved = node_files.read(settings, node_files.SavedSettings)
+    node_files.write(settings, structs.replace(saved, file_id=0, overrides={"peer": "new:7501"}))
+    assert str(choose(invalid(file)).resolve()[0].node(1).peer) == "new:7501"
+
+
+def test_a_directory_that_cannot_be_read_is_not_called_empty(tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / node_files.SETTINGS).write_text("{")
+    assert "cannot be read" in check(file_with(tmp_path, 1)).stdout
+
+
+def test_the_guides_example(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for block in (example(GUIDE, "config create"), example(GUIDE, "config check")):
+        [(command, shown)] = transcript(block)
+        assert_shown(shown, invoke(command))
 
 
 def test_a_host_without_directories_is_checked_against_the_file_alone(tmp_path):

@@ -17,7 +17,7 @@ from paxoskv.tools import host_layout
 def file_with(folder, per_host, *, has_data=True, hosts=("a", "b", "c"), created_with=1):
     tables = host_layout.lay_out(hosts, host_layout.HostPlan(created_with, 7400, str(folder), None, False))
     tables = [each for each in tables if int(each["client"][-4:]) <= 7400 + per_host]
-    tables = host_layout.fill_hosts(tables, per_host, 3 * created_with)
+    tables = host_layout.fill_hosts(tables, per_host, len(hosts) * created_with)
     tables = [{name: value for name, value in each.items() if has_data or name != "data"} for each in tables]
     return config.from_document({"cluster": "c", "mode": "paxos", "replicas": 3, "nodes": tables}, folder / "c.toml")
 
@@ -159,6 +159,7 @@ def test_the_members_run_whatever_happens_to_the_file_and_nothing_else_starts(tm
     store_node(tmp_path / "data", file, 1)
     store_node(tmp_path / "7402", file, 4)
     store_node(tmp_path / "7402.old", file, 4)
+    store_node(tmp_path / "20270105", file, 4)
     store_node(tmp_path / "old/7403", file, 7)
     given = {"PAXOSKV_DATA": str(tmp_path / "data") if has_variable else "", "PAXOSKV_LISTEN_HTTP": "[::]:7601"}
     spoil, problem = SPOILED[fault]
@@ -226,3 +227,26 @@ def test_the_nodes_of_another_cluster_on_the_host_are_left_alone(tmp_path):
     store_node(tmp_path / "7402", other, 4)
     plan = plan_of(file_with(tmp_path, 1), "a", {})
     assert ([each.port for each in plan.nodes], plan.problem) == ([7401], "")
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_the_removal_of_the_first_node_shifts_no_port(tmp_path, is_deleted):
+    file, given = file_with(tmp_path, 3), {"PAXOSKV_DATA": str(tmp_path / "data"), "PAXOSKV_LISTEN_HTTP": "[::]:7601"}
+    if not is_deleted:
+        store_node(tmp_path / "data", file, 1, departed=(1,))
+    plans = plan_nodes(file, "a", given, removed={7401: 1} if is_deleted else {})
+    assert [each.variables["PAXOSKV_LISTEN_HTTP"] for each in plans.values()] == ["[::]:7602", "[::]:7603"]
+
+
+def test_a_file_that_is_not_used_decides_no_port(tmp_path):
+    grown = edited(file_with(tmp_path, 3, hosts="abcd"), epoch=2)
+    for name, node in (("data", 2), ("7402", 6), ("7403", 10)):
+        store_node(tmp_path / name, grown, node)
+    plans = plan_nodes(file_with(tmp_path, 3, hosts="abcd", created_with=3), "b", {"PAXOSKV_DATA": f"{tmp_path}/data"})
+    assert {port: each.stored_id for port, each in plans.items()} == {7401: 2, 7402: 6, 7403: 10}
+
+
+def test_an_omitted_member_is_found_in_its_default_directory(tmp_path):
+    store_node(tmp_path / "node-4", file_with(tmp_path, 2, has_data=False), 4)
+    plans = plan_nodes(edited(file_with(tmp_path, 1, has_data=False), epoch=2), "a", {})
+    assert directories(plans) == {7401: "node-1", 7402: "node-4"}

@@ -144,6 +144,7 @@ def test_nodes_per_host_are_raised_lowered_and_raised_again_under_load(tmp_path,
             site.copy()
             site.finish(edit)
             site.wait_for_members(1, 2, 3, 4, 5, 6)
+            assert site.findings("config-not-used") == []
             listed = json.loads(site.run("member", "list", "--json"))
             assert ({each["share"] for each in listed["members"]}, listed["shared_zones"]) == ({0.5}, [])
             if options:

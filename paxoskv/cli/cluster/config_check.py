@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
 _STATES: Final = {
     "member": "starts from its directory",
-    "new": "starts empty",
+    "new": "has no data on this machine",
+    "unreadable": "its directory cannot be read, so it was not compared with the file",
     "omitted": "the file omits it, so it keeps its saved settings until the cluster has removed it",
 }
 
@@ -39,6 +40,7 @@ def check(config_path: Path, name: str | None, data: str | None, as_json: bool) 
 
     Exits with 2 if the file is invalid or outdated, lacks the host, or would keep a member from starting.
     """
+    from paxoskv.host.directories import may_hold_node
     from paxoskv.host.plan import plan_host
 
     host = describe_host(config_path, name, data)
@@ -52,7 +54,10 @@ def check(config_path: Path, name: str | None, data: str | None, as_json: bool) 
     for node in plan.nodes:
         if (objection := objections[node.data]) and node.listed_id:
             raise ConfigurationError(objection)
-        state = "omitted" if objection else "member" if node.stored_id else "new"
+        if node.stored_id:
+            state = "omitted" if objection else "member"
+        else:
+            state = "unreadable" if may_hold_node(node.data) and not node.displaced_id else "new"
         rows.append({"id": node.stored_id or node.listed_id, "port": node.port, "data": str(node.data), "state": state})
     if as_json:
         say(json.dumps({"path": str(config_path), "epoch": file.epoch, "host": host.name, "nodes": rows}))

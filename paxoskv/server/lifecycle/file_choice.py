@@ -16,12 +16,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import NodeContext
-from paxoskv.server.lifecycle import node_files
-from paxoskv.server.lifecycle.exits import Edited, Withdrawn
+from paxoskv.server.lifecycle import file_entry, node_files
+from paxoskv.server.lifecycle.exits import Edited, Exit, Withdrawn
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.storage.contract import Storage
@@ -34,26 +35,6 @@ _PROBLEM_CHARACTERS_MAX: Final = 400
 """The reason is part of every heartbeat."""
 
 
-def choose_file(startup: Startup, options: Options, loads_certificates: bool = True) -> Startup:
-    """Return the arguments with the file `startup.host_file`, or else with the saved copy and the reason for that.
-
-    Raises ConfigurationError if the file is invalid, and the directory holds no member that can start without it.
-    """
-    assert startup.host_file is not None
-    path, startup, member = startup.host_file, replace(startup, file=None, file_problem=""), None
-    with contextlib.suppress(ConfigurationError, StorageError):  # The node's start reports this.
-        member = _find_member(startup, options)
-    try:
-        proposed = replace(startup, file=config.load(path))
-        if member is not None and not proposed.must_join():
-            _check_file(proposed, member, options, loads_certificates)
-    except (ConfigurationError, StorageError) as error:
-        if member is None:
-            raise
-        return replace(member.startup, file_problem=str(error))
-    return proposed
-
-
 class _Member(NamedTuple):
     """A node that can start with its saved copy."""
 
@@ -62,49 +43,98 @@ class _Member(NamedTuple):
     tls_dir: Path | None
 
 
-def _find_member(startup: Startup, options: Options) -> _Member | None:
-    if (saved := startup.directory.read(node_files.SETTINGS, SavedSettings)) is None:
-        return None
-    startup = replace(startup, file=saved.parse_copy(), node=saved.node, host="")
-    cluster, _ = startup.resolve()
-    options.check_against(cluster)
-    return _Member(saved, startup, cluster.node(saved.node).tls_dir)
+class _NoPlace(ConfigurationError):
+    """The file is valid, but has no place for the directory's node."""
 
 
-def _check_file(proposed: Startup, member: _Member, options: Options, loads_certificates: bool) -> None:
-    """Raise the error that would keep the member from starting with the proposed file."""
-    assert proposed.file is not None
-    path, own = proposed.file.path, member.saved.node
-    if objection := member.saved.find_objection(proposed.file):
-        raise ConfigurationError(objection)
-    if proposed.entry is None and not member.saved.has_joined:
-        raise ConfigurationError(f"{path} does not list node {own} on its host")
+def choose_file(startup: Startup, options: Options, loads_certificates: bool = True) -> Startup:
+    """Return the arguments with the file `startup.host_file`, or else with the saved copy and the reason for that.
+
+    Raises ConfigurationError if the file is invalid, and the directory holds no member that can start without it.
+    """
+    assert startup.host_file is not None
+    given = _as_given(startup)
+    member = _find_member(given, options)
+    try:
+        return _start_with(config.load(startup.host_file), given, member, options, loads_certificates)
+    except (ConfigurationError, StorageError) as error:
+        if member is None:
+            raise
+        return replace(member.startup, file_problem=str(error))
+
+
+def _as_given(startup: Startup) -> Startup:
+    """Undo an earlier choice. With the copy, the node is selected by its id, which a file may give to another host."""
+    given = startup.given or startup
+    return replace(
+        startup, file=None, file_problem="", node=given.node, host=given.host, overrides=given.overrides, given=given
+    )
+
+
+def _find_member(given: Startup, options: Options) -> _Member | None:
+    with contextlib.suppress(ConfigurationError, StorageError):  # The node's start reports this.
+        if (saved := given.directory.read(node_files.SETTINGS, SavedSettings)) is not None:
+            # A node that has joined keeps its addresses from one start to the next.
+            kept = {name: value for name, value in saved.overrides.items() if saved.has_joined and name != "tls_dir"}
+            startup = replace(
+                given, file=saved.parse_copy(), node=saved.node, host="", overrides=kept | given.overrides
+            )
+            cluster, _ = startup.resolve()
+            options.check_against(cluster)
+            return _Member(saved, startup, cluster.node(saved.node).tls_dir)
+    return None
+
+
+def _start_with(
+    file: ClusterConfig, given: Startup, member: _Member | None, options: Options, loads_certificates: bool
+) -> Startup:
+    """Return the arguments with a valid file. Raises the error that would keep the member from starting with them."""
+    proposed = replace(given, file=file)
+    if member is None or proposed.must_join():
+        return proposed
+    saved = member.saved
+    if objection := saved.find_objection(file):
+        raise _NoPlace(objection)
+    entry = file.nodes.get(saved.file_id)
+    if proposed.entry is None and entry and entry.peer.host.lower() in file_entry.find_hosts(file, _host_of(given)):
+        # An edit has given the host more nodes, or the node another port, since the supervisor chose its name.
+        proposed = replace(proposed, host=str(Address(entry.peer.host, entry.client.port)))
+    if proposed.entry is None and not saved.has_joined:
+        raise _NoPlace(f"{file.path} does not list node {saved.node} on its host")
     cluster, settings = proposed.resolve()
-    if settings.node != own:
-        raise ConfigurationError(f"{path} lists node {settings.node} in place of node {own}, which is still a member")
+    if settings.node != saved.node:
+        raise _NoPlace(f"{file.path} lists node {settings.node} in place of node {saved.node}")
     options.check_against(cluster)
-    if loads_certificates and (tls_dir := cluster.node(own).tls_dir) and tls_dir != member.tls_dir:
+    # A file that turns TLS on is used even without its certificates, so that the node does not serve in plain text.
+    tls_dir = cluster.node(saved.node).tls_dir
+    if loads_certificates and member.tls_dir and tls_dir and tls_dir != member.tls_dir:
         NodeCertificate(CertificateFiles.read(tls_dir))
+    return proposed
+
+
+def _host_of(given: Startup) -> str:
+    try:
+        return Address.parse(given.host).host
+    except ValueError:
+        return given.name
 
 
 async def follow_file(context: NodeContext, storage: Storage, startup: Startup) -> None:
     """Keep the node's report on cluster.toml current, and let an applicant follow an edit. Runs until cancelled."""
     assert startup.host_file is not None
-    assert startup.file is not None
     _report(context, startup.file_problem)
     checked: bytes | None = None
+    wanted: Exit | None = None
     for count in itertools.count():
-        # Parsing holds the interpreter, and would delay requests if it were repeated for an unchanged file.
         text = await asyncio.to_thread(_read, startup.host_file)
-        if text != checked or (context.vitals.file_problem and count % _RECHECK_COUNT == 0):
+        # A file that is written in place may be incomplete, so an applicant acts only once it has stayed the same.
+        if text == checked and wanted and storage.membership.is_applicant:
+            context.request_exit(wanted)
+        # Parsing holds the interpreter, and would delay requests if it were repeated for an unchanged file.
+        elif text != checked or (context.vitals.file_problem and count % _RECHECK_COUNT == 0):
             checked = text
-            file, problem = await asyncio.to_thread(_judge, startup, context.options)
+            problem, wanted = await asyncio.to_thread(_judge, startup, context.options)
             _report(context, problem)
-            if file is not None and storage.membership.is_applicant:
-                if problem:
-                    context.request_exit(Withdrawn(problem))
-                elif startup.file_problem or file.document != startup.file.document:
-                    context.request_exit(Edited())
         await asyncio.sleep(_CHECK_S)
 
 
@@ -115,13 +145,18 @@ def _read(path: Path) -> bytes:
         return b""
 
 
-def _judge(startup: Startup, options: Options) -> tuple[ClusterConfig | None, str]:
-    """Return the file if it is valid, and the reason if the running node could not start with it."""
+def _judge(startup: Startup, options: Options) -> tuple[str, Exit | None]:
+    """Return why the running node could not start with the present file, and what an applicant must do about it."""
     assert startup.host_file is not None
+    assert startup.file is not None
     try:
-        return config.load(startup.host_file), choose_file(replace(startup, join=()), options).file_problem
-    except (ConfigurationError, StorageError) as error:
-        return None, str(error)
+        file, given = config.load(startup.host_file), replace(_as_given(startup), join=())
+        _start_with(file, given, _find_member(given, options), options, loads_certificates=True)
+    except _NoPlace as error:
+        return str(error), Withdrawn(str(error))
+    except Exception as error:  # All nodes read the same file, so nothing in it may end them.
+        return str(error) or repr(error), None
+    return "", Edited() if startup.file_problem or file.document != startup.file.document else None
 
 
 def _report(context: NodeContext, problem: str) -> None:

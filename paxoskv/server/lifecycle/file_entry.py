@@ -31,6 +31,16 @@ def find_node(file: ClusterConfig, name: str, addresses: Mapping[str, Address] |
     return guess.id if all(address in listed[port] for port, address in (addresses or {}).items()) else 0
 
 
+def find_hosts(file: ClusterConfig, name: str) -> set[str]:
+    """Return the hosts in the file's peer addresses that a host name matches, or the host of the node with this id."""
+    if name.isdecimal():
+        matches = [node for node in file.nodes.values() if node.id == int(name)]
+    else:
+        matches = [node for node in file.nodes.values() if is_named(node, name)]
+        matches = matches or [node for node in file.nodes.values() if has_name(node, name)]
+    return {node.peer.host.lower() for node in matches}
+
+
 def _at_ordinal(file: ClusterConfig, name: str) -> NodeConfig | None:
     pod = ":" not in name and re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
     hosts = [node.peer.host.lower() for node in file.nodes.values()]

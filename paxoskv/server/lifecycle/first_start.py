@@ -107,7 +107,7 @@ def _members_in(paths: Iterator[Path]) -> Iterator[tuple[Path, SavedSettings, Cl
     """Yield each readable directory of a member, with its settings and the file with which it last ran."""
     for path in paths:
         directory = DataDirectory(path)
-        with contextlib.suppress(StorageError, ConfigurationError, ValueError):
+        with contextlib.suppress(StorageError, ConfigurationError):
             saved = directory.read(node_files.SETTINGS, SavedSettings)
             if saved is not None and not saved.is_removed and directory.has(datafile.FILE):
-                yield path, saved, config.from_document(saved.config, Path(saved.config_path))
+                yield path, saved, saved.parse_copy()

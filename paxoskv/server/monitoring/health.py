@@ -135,7 +135,7 @@ def check_stop(view: View, nodes: Collection[int], must_return: bool = True) -> 
     elif spare >= 0 and must_return and (stranded := view.unable_to_return().intersection(nodes)):
         spare, summary = -1, f"not safe to stop {stopped}: the certificate files would keep {name_nodes(stranded)} out"
     elif spare >= 0 and must_return and (lost := view.lost_without_file().intersection(nodes)):
-        spare, summary = -1, f"not safe to stop {stopped}: the host's cluster.toml would not start {name_nodes(lost)}"
+        spare, summary = -1, f"not safe to stop {stopped}: the host's cluster.toml may not start {name_nodes(lost)}"
     elif spare >= 0 and view.lacks_leader:
         spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
     elif spare >= 0 and _would_stall_staged_move(view, working - indirect, nodes):

@@ -181,7 +181,7 @@ class View(Struct, frozen=True):
         return {each.node for each in working if each.condition and each.condition.certificate_rejected}
 
     def lost_without_file(self) -> set[int]:
-        """Return the members that their hosts would not start again with the present cluster.toml."""
+        """Return the members that their hosts may not start again with the present cluster.toml."""
         conditions = {each.node: each.condition for each in self.reports if each.condition}
         return {node for node, each in conditions.items() if each.file_problem and each.needs_file}
 
