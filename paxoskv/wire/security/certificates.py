@@ -38,6 +38,14 @@ class Issued:
     is_renewal: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Terms:
+    """What the operator has chosen for a certificate."""
+
+    hosts: list[str]
+    lifetime: timedelta
+
+
 class Authority:
     """The CA in a directory, which is created if there is none. All methods raise ConfigurationError."""
 
@@ -135,6 +143,15 @@ def issued_peers(directory: Path, cluster: str) -> list[Address]:
             with contextlib.suppress(ValueError):
                 peers.append(Address.parse(unquote(uri.removeprefix(prefix))))
     return peers
+
+
+def read_terms(directory: Path) -> Terms | None:
+    """Return the terms of a directory's certificate, within the range of `paxoskv certs --days`, or None."""
+    if (certificate := _read_certificate(directory)) is None:
+        return None
+    # Rounding drops the allowance for clock skew, which differs between issuers.
+    days = round((certificate.not_valid_after_utc - certificate.not_valid_before_utc) / timedelta(days=1))
+    return Terms(_hosts(certificate), timedelta(days=min(max(days, 1), CA_LIFETIME.days)))
 
 
 def _read_certificate(directory: Path) -> x509.Certificate | None:
