@@ -35,6 +35,14 @@ def test_the_lowest_limit_counts(tmp_path: Path, groups: str, files: dict[str, s
     assert memory_limit(tmp_path) == expected
 
 
+@pytest.mark.parametrize(("high", "hard", "expected"), [(100, "max", 100), (100, 200, 100), ("max", 200, 200)])
+def test_the_limit_at_which_the_kernel_throttles_counts(
+    tmp_path: Path, high: int | str, hard: int | str, expected: int
+) -> None:
+    write_cgroup_files(tmp_path, "0::/a/b", {"a/memory.high": f"{high}\n", "a/b/memory.max": f"{hard}\n"})
+    assert memory_limit(tmp_path) == expected
+
+
 def test_a_system_without_control_groups_has_no_limit(tmp_path: Path) -> None:
     assert memory_limit(tmp_path) is None
     check_threads(tmp_path)
