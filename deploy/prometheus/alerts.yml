@@ -10,11 +10,15 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped.'
       # A node that is back within a minute never fires the rule above, and may not even miss a scrape.
+      # `paxoskv host` restarts a node only after a failure, so fewer of those restarts suffice, and it also counts those
+      # between two scrapes. Its counter starts again with the service, and `increase` would extrapolate.
       - alert: PaxoskvNodeRestarting
-        expr: changes(process_start_time_seconds{job="paxoskv"}[30m]) > 3
+        expr: >
+          last_over_time(paxoskv_restarts_total[1h]) - min_over_time(paxoskv_restarts_total[1h]) > 2
+          or changes(process_start_time_seconds{job="paxoskv"}[30m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes.'
+          summary: '{{ $labels.instance }} has restarted {{ $value }} times within an hour.'
       - alert: PaxoskvClusterDown
         expr: max by (job, cluster) (up{job="paxoskv"}) == 0
         for: 1m

@@ -307,6 +307,18 @@ tests:
         exp_alerts:
           - exp_labels: {job: paxoskv, member: "2", severity: warning}
             exp_annotations: {summary: 'Node 2 has waited for 15 minutes until it is safe to stop, so a rollout or drain is stuck.'}
+  # Instance a fails three times while it cannot be scraped. Instance b fails twice, and the service of c is restarted.
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_restarts_total{job="paxoskv",instance="a"}', values: '0+0x30 stale _ 3+0x7'}
+      - {series: 'paxoskv_restarts_total{job="paxoskv",instance="b"}', values: '7+0x30 8 9+0x8'}
+      - {series: 'paxoskv_restarts_total{job="paxoskv",instance="c"}', values: '7+0x30 0+0x9'}
+    alert_rule_test:
+      - alertname: PaxoskvNodeRestarting
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a has restarted 3 times within an hour.'}
   # Instance a has each fault five times, and instance b fewer.
   - interval: 1m
     input_series:
@@ -319,7 +331,7 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: {job: paxoskv, instance: a, severity: warning}
-            exp_annotations: {summary: 'a has restarted 5 times in 30 minutes.'}
+            exp_annotations: {summary: 'a has restarted 5 times within an hour.'}
       - alertname: PaxoskvRecurringFault
         eval_time: 40m
         exp_alerts:

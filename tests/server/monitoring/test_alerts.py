@@ -40,6 +40,7 @@ HEALTHY = {
     "time_known": 1,
     "raft_term": 1,
     "restore_unfinished": 0,
+    "restarts_total": 0,
     EXPIRY: 365 * DAY_S,
     WARNING: None,  # As in release 0.4.0, which has only the expiry.
 }
@@ -233,6 +234,12 @@ def test_a_move_that_keeps_pausing_and_resuming_has_not_stalled(expect):
 
 def counter(minutes, step):
     return lambda minute: step * sum(at <= minute for at in minutes)
+
+
+@pytest.mark.parametrize("failures", [[2, 18, 34], range(2, 30, 2)], ids=["rarely", "often"])
+def test_a_node_that_its_supervisor_keeps_restarting_fires_one_alert(expect, failures):
+    failing = target(1, {"restarts_total": counter(failures, 1)}, starts=failures)
+    expect([failing, target(2), target(3)], NodeRestarting=1)
 
 
 def slow(histogram, labels=""):
