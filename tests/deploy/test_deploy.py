@@ -46,6 +46,13 @@ def test_the_template_restarts_and_confines_a_node_as_the_unit_does():
     assert policy((DEPLOY / "paxoskv@.service").read_text()) == policy(UNIT)
 
 
+@pytest.mark.parametrize("name", ["paxoskv.service", "paxoskv@.service"])
+def test_the_units_wait_until_the_whole_host_is_safe_to_stop_for_at_most_an_hour(name):
+    unit = (DEPLOY / name).read_text()
+    assert {"Environment=PAXOSKV_STOP_WHEN_SAFE=1", "TimeoutStopSec=1h"} <= set(unit.splitlines())
+    assert re.search(r"^ExecStart=\S+ (host|serve .*--stop-with-host)$", unit, re.MULTILINE)
+
+
 def test_a_stop_signals_the_node_but_not_its_script_worker():
     assert "\nKillMode=mixed\n" in UNIT
 
@@ -168,9 +175,13 @@ def test_pods_wait_until_it_is_safe_to_stop_for_at_most_an_hour_and_get_no_token
     spec, [container] = POD["spec"], POD["spec"]["containers"]
     assert {"name": "PAXOSKV_STOP_WHEN_SAFE", "value": "1"} in container["env"]
     assert (spec["terminationGracePeriodSeconds"], spec["shareProcessNamespace"]) == (3600, True)
-    for probe in ("startupProbe", "livenessProbe"):
-        assert container[probe]["terminationGracePeriodSeconds"] == 30
     assert spec["automountServiceAccountToken"] is False
+
+
+def test_nothing_stops_all_nodes_of_a_host_for_the_fault_of_one():
+    [container] = POD["spec"]["containers"]
+    assert (container["args"], [name for name in container if name.endswith("Probe")]) == (["host"], ["readinessProbe"])
+    assert "\nOOMPolicy=continue\n" in UNIT
 
 
 def test_data_survives_when_each_pod_in_turn_loses_its_volume(hosts):

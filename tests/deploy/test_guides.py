@@ -8,6 +8,7 @@ The blocks that show output have their own tests, which tests/docs/test_every_ex
 import asyncio
 import functools
 import inspect
+import re
 import shutil
 import subprocess
 
@@ -120,6 +121,7 @@ def hosts(hosts):
 
 
 INSTALL = ("deploy", r"^(install|sed|systemctl enable) (?!.*(/mnt/|/certs/))")
+STOP_NOW = ("deploy", r"^systemctl (kill .*|stop paxoskv)$")
 
 
 def on_machine(hosts, host, lines):
@@ -145,6 +147,7 @@ def install(hosts, lines, *machines):
     tidy=("scale", r"^sed "),
     members=("scale", r"^paxoskv member (list|abort|set-replicas)"),
     remove=("scale", r"^paxoskv member remove 4"),
+    stop_now=STOP_NOW,
 )
 def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     file = hosts.folder / "cluster.toml"
@@ -170,7 +173,8 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
 
     assert "--join is ignored" not in capfd.readouterr().err
 
-    hosts.stop(2, 3)
+    for host in (2, 3):
+        on_machine(hosts, host, steps.stop_now)
     for host in (2, 3):
         variables = hosts.path(host, "/etc/paxoskv/paxoskv.env")
         variables.write_text(variables.read_text() + "PAXOSKV_USER=root\nPAXOSKV_PASSWORD=secret\n")
@@ -186,6 +190,21 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     on_machine(hosts, 3, steps.restart[:1])
     assert hosts.exit_code(3) == 2
     assert read_keys(hosts) == expected
+
+
+@follows(install=INSTALL, stop_now=STOP_NOW, turn_off=("deploy", r"^echo PAXOSKV_STOP_WHEN_SAFE="))
+def test_the_unit_does_not_stop_at_the_cost_of_a_quorum_unless_it_is_told_to(steps, hosts, capfd):
+    hosts.path(2, "/etc/paxoskv").mkdir(parents=True)
+    on_machine(hosts, 2, steps.turn_off)
+    install(hosts, steps.install, *FOUNDERS)
+    settle(hosts, 1, 2, 3)
+    hosts.stop(0)
+    hosts.processes[1].terminate()
+    eventually(lambda: "node 2 waits until it is safe to stop" in hosts.run("paxoskv health"))
+    write_keys(hosts)
+    on_machine(hosts, 1, steps.stop_now)
+    hosts.stop(2)
+    assert re.findall(r'node=(\d) event="stop allowed"', capfd.readouterr().err) == ["1"]
 
 
 @follows(

@@ -11,6 +11,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -140,6 +141,8 @@ class Systemd:
         match line.split():
             case ["systemctl", "stop", "paxoskv"]:
                 self._hosts.stop(host)
+            case ["systemctl", "kill", "--kill-whom=main", "--signal=SIGINT", "paxoskv"]:
+                self._hosts.processes[host].send_signal(signal.SIGINT)
             case ["systemctl", "restart", "paxoskv"] | ["systemctl", "enable", "--now", "paxoskv"]:
                 self._hosts.stop(*{host} & self._hosts.processes.keys())
                 self._start(host)
@@ -174,7 +177,7 @@ class Kubernetes:
             case ["create", "configmap", "paxoskv-security", literal]:
                 self._added.update([literal.removeprefix("--from-literal=").split("=", 1)])
             case ["rollout", "status", target] if target == name:
-                self._wait_for_probes()
+                self._wait_until_ready()
             case ["exec", pod, "--", *command]:
                 hosts.run(shlex.join(command), self._ordinal(pod), self._variables(self._ordinal(pod)))
             case ["scale", target, replicas] if target == name:
@@ -183,7 +186,7 @@ class Kubernetes:
                 self._added |= dict(each.split("=", 1) for each in assignments)
                 for ordinal in sorted(hosts.processes, reverse=True):
                     self._recreate(ordinal)
-                    self._wait_for_probes()
+                    self._wait_until_ready()
             case ["delete", "pvc", claim, *options]:
                 ordinal = self._ordinal(claim.removeprefix("data-"))
                 assert ordinal not in hosts.processes or options == ["--wait=false"], "a pod holds the claim"
@@ -226,11 +229,10 @@ class Kubernetes:
         command = f"{image_command('ENTRYPOINT')} {shlex.join(CONTAINER['args'])}"
         self._hosts.start(ordinal, command, self._variables(ordinal))
 
-    def _wait_for_probes(self):
+    def _wait_until_ready(self):
         ports = {port["name"]: port["containerPort"] for port in CONTAINER["ports"]}
-        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-            request = CONTAINER[probe]["httpGet"]
-            self._hosts.wait_ready(port=ports[request["port"]], path=request["path"])
+        request = CONTAINER["readinessProbe"]["httpGet"]
+        self._hosts.wait_ready(port=ports[request["port"]], path=request["path"])
 
 
 def run_compose(hosts, line):

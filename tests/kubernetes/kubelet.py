@@ -96,10 +96,12 @@ class Pod:
             self._terminate(metadata["deletionGracePeriodSeconds"])
             self.is_ready = bool(self._probes["readiness"].advance())
         else:
-            probe = self._probes["liveness" if self._probes["startup"].passes else "startup"]
-            if probe.advance() is False or self._kill_at < math.inf:
+            # Only the manifests of earlier releases have these two probes.
+            has_started = "startup" not in self._probes or self._probes["startup"].passes
+            probe = self._probes.get("liveness" if has_started else "startup")
+            if probe and (probe.advance() is False or self._kill_at < math.inf):
                 self._terminate(probe.spec.get("terminationGracePeriodSeconds"))
-            self.is_ready = bool(self._probes["startup"].passes and self._probes["readiness"].advance())
+            self.is_ready = bool(has_started and self._probes["readiness"].advance())
         self._report()
         return True
 
@@ -119,6 +121,7 @@ class Pod:
         self._probes = {
             kind: Probe(template[f"{kind}Probe"], template, self.host.address, kubelet.pool)
             for kind in ("startup", "liveness", "readiness")
+            if f"{kind}Probe" in template
         }
         self.container = Container(
             kubelet.images[template["image"]],

@@ -292,6 +292,18 @@ def test_sigint_stops_a_pod_that_waits(cluster):
     cluster.load.check()
 
 
+def test_a_hung_node_is_restarted_within_its_container(cluster):
+    cluster.deploy()
+    pod = cluster.kubelet.pods["paxoskv-2"]
+    [pid] = re.findall(r'event="node started".* pid=(\d+)', pod.log.read_text())
+    cluster.run(f"kubectl exec paxoskv-2 -- sh -c 'kill -STOP {pid}'")
+    cluster.until(lambda: not pod.is_ready)
+    cluster.until(lambda: "node hangs" in pod.log.read_text())
+    cluster.until(lambda: pod.is_ready)
+    assert pod.starts == 1
+    cluster.finish()
+
+
 def test_a_node_is_replaced_added_and_removed_and_a_backup_is_restored(cluster):
     cluster.deploy()
     cluster.run(REPLACE)
@@ -378,6 +390,8 @@ def test_a_cluster_of_0_5_0_adopts_the_manifest_and_then_needs_no_account(cluste
     use_current_manifest()
     cluster.run(example(PAGE, "paxoskv status"))
     assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
+    for pod in cluster.kubelet.pods.values():
+        assert [name for name in pod.spec["containers"][0] if name.endswith("Probe")] == ["readinessProbe"]
     assert cluster.run(example(PAGE, "serviceaccount,role")).count("deleted") == 3
 
     before = cluster.uids()

@@ -7,6 +7,7 @@ be too slow. The tests share the machine and run in order, as an operator would 
 import contextlib
 import re
 import signal
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,10 +18,13 @@ from harness.examples import commands
 from harness.manual import example, read_page
 from machine.clients import connect, wait_for_reply
 from machine.image import CLONE, SET_UP
-from machine.qemu import ADDRESSES, NAMES, Machine, running, wait_for
+from machine.qemu import ADDRESSES, NAMES, WAIT_S_MAX, Machine, running, wait_for
 
 GUIDE = "docs/guides/deploy.md"
 HOSTS_GUIDE = "docs/guides/hosts.md"
+CONFIG = "/etc/paxoskv/cluster.toml"
+HOLD_S = 40
+"""How long a node that waits to stop must stay. That is longer than it waits once it has no quorum."""
 HEALTH, WARNINGS = (
     re.search(rf"`({start}[^`]*)`", read_page(GUIDE).partition("## With systemd")[2])[1]
     for start in ("paxoskv health", "journalctl ")
@@ -34,14 +38,38 @@ def follow(machine, lines):
 
 def show(machine, unit, *properties):
     output = machine.run(f"systemctl show {unit} --property={','.join(properties)}")
-    shown = dict(line.split("=") for line in output.splitlines())
+    shown = dict(line.split("=", 1) for line in output.splitlines())
     return tuple(shown[name] for name in properties)
 
 
+def find_node(machine, port):
+    """Return the pid of the node that listens on a client port, or None."""
+    found = re.search(r"pid=(\d+)", machine.run(f"ss --listening --tcp --numeric --processes 'sport = :{port}'"))
+    return found and found[1]
+
+
 class Peers(contextlib.ExitStack):
-    def __init__(self):
+    """The other machines' nodes, and the operator's commands that need not run under emulation."""
+
+    def __init__(self, directory):
         super().__init__()
-        self.processes = []
+        self.directory, self.processes = directory, []
+        self.config = directory / "cluster.toml"
+        (directory / "hosts").write_text("".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
+
+    def _command(self, *arguments):
+        with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind hosts /etc/hosts && exec "$@"', "sh"]
+        return [*with_hosts, BIN / "paxoskv", *arguments, "--config", self.config]
+
+    def start(self, name, port=7401):
+        serve = ["serve", "--node", f"{name}:{port}", "--data", f"{name}-{port}"]
+        serve += ["--listen-http", f"{ADDRESSES[name]}:{port + 200}"]
+        log = self.enter_context((self.directory / f"{name}-{port}.log").open("w"))
+        self.processes.append(self.enter_context(running(*self._command(*serve), cwd=self.directory, stderr=log)))
+
+    def run(self, *arguments):
+        command = self._command(*arguments, "--timeout", str(WAIT_S_MAX))
+        subprocess.run(command, cwd=self.directory, stdin=subprocess.DEVNULL, timeout=WAIT_S_MAX, check=True)
 
     @contextlib.contextmanager
     def frozen(self, count=1):
@@ -55,15 +83,14 @@ class Peers(contextlib.ExitStack):
 
 
 @pytest.fixture(scope="module")
-def peers():
-    with Peers() as peers:
+def peers(tmp_path_factory):
+    with Peers(tmp_path_factory.mktemp("systemd")) as peers:
         yield peers
 
 
 @pytest.fixture(scope="module")
-def machine(image, peers, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("systemd")
-    with Machine(image, directory) as machine:
+def machine(image, peers):
+    with Machine(image, peers.directory) as machine:
         machine.boot()
         assert machine.run("getent hosts paxoskv-0").startswith("127.0.1.1 ")
         follow(machine, SET_UP)
@@ -71,14 +98,9 @@ def machine(image, peers, tmp_path_factory):
         machine.run("echo 10.0.2.100 paxoskv-0 >>/etc/hosts")
         follow(machine, commands(example(GUIDE, "paxoskv-2 --insecure")))
 
-        (directory / "cluster.toml").write_text(machine.run(f"cat {CLONE}/cluster.toml"))
-        (directory / "hosts").write_text("".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
-        with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind hosts /etc/hosts && exec "$@"', "sh"]
+        peers.config.write_text(machine.run(f"cat {CLONE}/cluster.toml"))
         for name in NAMES[1:]:
-            serve = [BIN / "paxoskv", "serve", "--config", "cluster.toml", "--node", name, "--data", name]
-            serve += ["--listen-http", f"{ADDRESSES[name]}:7601"]
-            log = peers.enter_context((directory / f"{name}.log").open("w"))
-            peers.processes.append(peers.enter_context(running(*with_hosts, *serve, cwd=directory, stderr=log)))
+            peers.start(name)
 
         follow(machine, commands(example(GUIDE, "systemctl enable --now paxoskv")))
         wait_for_reply("SET", "greeting", "hello")
@@ -154,21 +176,34 @@ def test_a_restart_returns_when_the_node_can_stand_in_for_the_next_one(machine, 
     assert show(machine, "paxoskv", "StatusText") == ("started",)
 
 
-def test_a_start_returns_although_the_other_nodes_do_not_answer(machine, peers):
+def test_a_restart_returns_although_the_other_nodes_do_not_answer(machine, peers):
     with peers.frozen(2):
         machine.run("systemctl restart paxoskv")
         assert show(machine, "paxoskv", "StatusText")[0].startswith("started with a problem")
     assert wait_for_reply("GET", "greeting") == b"hello"
 
 
+def test_the_node_returns_from_a_restart_with_an_invalid_file(machine):
+    machine.run(f"cp {CONFIG} /root/good.toml && echo '[[' >>{CONFIG}")
+    try:
+        machine.run(f"paxoskv config check --config {CONFIG}; test $? = 2")
+        machine.run("systemctl restart paxoskv")
+        assert show(machine, "paxoskv", "StatusText")[0].startswith("started with a problem")
+        assert wait_for_reply("GET", "greeting") == b"hello"
+        assert "cluster.toml not used" in machine.run(WARNINGS)
+        wait_for(lambda: "config-not-used" in machine.run(f"{HEALTH} --json"))
+    finally:
+        machine.run(f"cp /root/good.toml {CONFIG}")
+
+
 def test_a_restart_fails_if_the_peers_refuse_the_node(machine):
-    file, drop_in = "/etc/paxoskv/cluster.toml", "/etc/systemd/system/paxoskv.service.d"
-    machine.run(f"cp {file} /root/good.toml && printf '[limits]\\nkey_bytes_max = 2000\\n' >>{file}")
+    drop_in = "/etc/systemd/system/paxoskv.service.d"
+    machine.run(f"cp {CONFIG} /root/good.toml && printf '[limits]\\nkey_bytes_max = 2000\\n' >>{CONFIG}")
     # The emulated machine has a much longer limit than systemd's default.
     machine.run(f"mkdir -p {drop_in} && printf '[Service]\\nTimeoutStartSec=90\\n' >{drop_in}/limit.conf")
     machine.run("systemctl daemon-reload && ! systemctl restart paxoskv")
     assert "event=refused" in machine.run(WARNINGS)
-    machine.run(f"cp /root/good.toml {file} && rm {drop_in}/limit.conf")
+    machine.run(f"cp /root/good.toml {CONFIG} && rm {drop_in}/limit.conf")
     machine.run("systemctl daemon-reload && systemctl restart paxoskv")
 
 
@@ -184,25 +219,21 @@ def test_systemd_restarts_a_node_and_a_gateway_after_sighup(machine):
     assert wait_for_reply("GET", "greeting") == b"hello"
 
 
-def test_with_the_stop_gate_a_restart_waits_for_a_node_that_is_down(machine, peers):
-    follow(machine, commands(example(GUIDE, "stop-when-safe.conf")))
+def test_a_restart_waits_for_a_node_that_is_down(machine, peers):
     [before] = show(machine, "paxoskv", "MainPID")
     with peers.frozen():
         machine.run("systemctl restart --no-block paxoskv")
-        time.sleep(40)  # Longer than the unit's own time limit.
+        time.sleep(HOLD_S)
         assert show(machine, "paxoskv", "ActiveState", "MainPID") == ("deactivating", before)
         assert wait_for_reply("SET", "waiting", "yes")
     wait_for(lambda: show(machine, "paxoskv", "ActiveState") == ("active",))
-    assert "stop allowed" in machine.run("journalctl -u paxoskv")
-    machine.run("rm /etc/systemd/system/paxoskv.service.d/stop-when-safe.conf")
-    machine.run("systemctl daemon-reload && systemctl restart paxoskv")
+    assert show(machine, "paxoskv", "TimeoutStopUSec") == ("1h",)
 
 
-def test_the_guides_command_for_sigint_stops_the_node_until_it_is_started(machine):
-    command = "systemctl kill --kill-whom=main --signal=SIGINT paxoskv"
-    assert f"`{command}`" in read_page(GUIDE)
-    machine.run(command)
-    wait_for(lambda: show(machine, "paxoskv", "ActiveState", "ExecMainStatus") == ("inactive", "0"))
+def test_the_guides_commands_stop_the_node_although_that_costs_the_quorum(machine, peers):
+    with peers.frozen():
+        follow(machine, commands(example(GUIDE, "--signal=SIGINT")))
+    assert show(machine, "paxoskv", "ActiveState", "Result") == ("inactive", "success")
     machine.run("systemctl start paxoskv")
     assert wait_for_reply("GET", "greeting") == b"hello"
 
@@ -236,12 +267,55 @@ def test_the_node_starts_at_boot_with_a_qualified_host_name(machine):
 
 
 def test_a_node_with_a_damaged_directory_stays_down_and_logs_the_error(machine):
-    machine.run("systemctl stop paxoskv && truncate --size 0 /mnt/ssd/paxoskv/data/paxoskv.db")
+    machine.run("systemctl stop paxoskv && cp --archive /mnt/ssd/paxoskv/data /root/intact")
+    machine.run("truncate --size 0 /mnt/ssd/paxoskv/data/paxoskv.db")
     machine.run("! systemctl start paxoskv")
     wait_for(lambda: show(machine, "paxoskv", "ExecMainStatus") == ("3",))
     # A unit that is about to be restarted is "activating".
     wait_for(lambda: show(machine, "paxoskv", "ActiveState", "SubState", "NRestarts") == ("failed", "failed", "0"))
     wait_for(lambda: "/mnt/ssd/paxoskv/data/paxoskv.db" in machine.run("journalctl -u paxoskv -p err"))
+    machine.run("rm -r /mnt/ssd/paxoskv/data && mv /root/intact /mnt/ssd/paxoskv/data && systemctl start paxoskv")
+    assert wait_for_reply("GET", "greeting") == b"hello"
+
+
+def test_an_edit_adds_a_node_after_the_temporary_directories_were_cleaned(machine, peers):
+    [supervisor], first = show(machine, "paxoskv", "MainPID"), wait_for(lambda: find_node(machine, 7401))
+    # These are the service's private directories, as systemd-tmpfiles leaves them after some weeks.
+    machine.run(f"find /proc/{supervisor}/root/tmp/ /proc/{supervisor}/root/var/tmp/ -mindepth 1 -delete")
+    peers.config.write_text(machine.run(f"cat {CONFIG}"))
+    peers.run("config", "set-nodes-per-host", "2")
+    machine.write(f"{CONFIG}.new", peers.config.read_text())
+    machine.run(f"chmod 644 {CONFIG}.new && mv {CONFIG}.new {CONFIG}")
+    for name in NAMES[1:]:
+        peers.start(name, 7402)
+    wait_for(lambda: find_node(machine, 7402))
+    peers.run("member", "apply")
+    assert wait_for_reply("GET", "greeting", port=7402) == b"hello"
+    assert (*show(machine, "paxoskv", "MainPID"), find_node(machine, 7401)) == (supervisor, first)
+
+
+def test_a_node_that_the_kernel_kills_for_lack_of_memory_is_restarted_alone(machine):
+    [supervisor] = show(machine, "paxoskv", "MainPID")
+    first, victim = find_node(machine, 7401), find_node(machine, 7402)
+    assert None not in (first, victim)
+    # This runs the emulated kernel's OOM killer once.
+    machine.run(f"echo 1000 >/proc/{victim}/oom_score_adj && echo f >/proc/sysrq-trigger")
+    wait_for(lambda: "killed by the OOM killer" in machine.run("journalctl -u paxoskv"))
+    wait_for(lambda: find_node(machine, 7402) not in (None, victim))
+    assert wait_for_reply("GET", "greeting", port=7402) == b"hello"
+    assert show(machine, "paxoskv", "ActiveState", "MainPID") == ("active", supervisor)
+    assert find_node(machine, 7401) == first
+
+
+def test_a_start_completes_with_a_refused_node_beside_one_that_serves(machine):
+    machine.run("systemctl stop paxoskv && rm -r /mnt/ssd/paxoskv/7402")
+    machine.run("systemctl start paxoskv")
+    # The time limit for a start no longer applies to a unit that is active.
+    state, restarts, status, run = show(machine, "paxoskv", "ActiveState", "NRestarts", "StatusText", "InvocationID")
+    assert (state, restarts, status.startswith("started with a problem")) == ("active", "0", True)
+    wait_for(lambda: "event=refused" in machine.run(f"journalctl _SYSTEMD_INVOCATION_ID={run}"))
+    assert wait_for_reply("GET", "greeting") == b"hello"
+    assert show(machine, "paxoskv", "ActiveState", "InvocationID") == ("active", run)
 
 
 def test_the_target_and_then_one_unit_start_and_stop_several_nodes(machine, peers):
