@@ -11,6 +11,7 @@ import inspect
 import re
 import shutil
 import subprocess
+import sys
 
 import pytest
 from harness import members
@@ -121,7 +122,6 @@ def hosts(hosts):
 
 
 INSTALL = ("deploy", r"^(install|sed|systemctl enable) (?!.*(/mnt/|/certs/))")
-STOP_NOW = ("deploy", r"^systemctl (kill .*|stop paxoskv)$")
 
 
 def on_machine(hosts, host, lines):
@@ -147,7 +147,6 @@ def install(hosts, lines, *machines):
     tidy=("scale", r"^sed "),
     members=("scale", r"^paxoskv member (list|abort|set-replicas)"),
     remove=("scale", r"^paxoskv member remove 4"),
-    stop_now=STOP_NOW,
 )
 def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     file = hosts.folder / "cluster.toml"
@@ -173,8 +172,7 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
 
     assert "--join is ignored" not in capfd.readouterr().err
 
-    for host in (2, 3):
-        on_machine(hosts, host, steps.stop_now)
+    hosts.stop(2, 3)
     for host in (2, 3):
         variables = hosts.path(host, "/etc/paxoskv/paxoskv.env")
         variables.write_text(variables.read_text() + "PAXOSKV_USER=root\nPAXOSKV_PASSWORD=secret\n")
@@ -192,8 +190,16 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     assert read_keys(hosts) == expected
 
 
-@follows(install=INSTALL, stop_now=STOP_NOW, turn_off=("deploy", r"^echo PAXOSKV_STOP_WHEN_SAFE="))
+@pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+@follows(
+    install=INSTALL,
+    stop_now=("deploy", r"^systemctl (kill .*|stop paxoskv)$"),
+    turn_off=("deploy", r"^echo PAXOSKV_STOP_WHEN_SAFE="),
+)
 def test_the_unit_does_not_stop_at_the_cost_of_a_quorum_unless_it_is_told_to(steps, hosts, capfd):
+    # The gate tells hosts apart by their peer addresses.
+    file, addresses = hosts.folder / "cluster.toml", (f"127.0.0.{host + 1}" for host in FOUNDERS)
+    file.write_text(re.sub(r'(?<=peer = ")[^:]+', lambda _: next(addresses), file.read_text()))
     hosts.path(2, "/etc/paxoskv").mkdir(parents=True)
     on_machine(hosts, 2, steps.turn_off)
     install(hosts, steps.install, *FOUNDERS)

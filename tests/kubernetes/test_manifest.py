@@ -295,12 +295,12 @@ def test_sigint_stops_a_pod_that_waits(cluster):
 def test_a_hung_node_is_restarted_within_its_container(cluster):
     cluster.deploy()
     pod = cluster.kubelet.pods["paxoskv-2"]
-    [pid] = re.findall(r'event="node started".* pid=(\d+)', pod.log.read_text())
+    starts, pid = pod.starts, re.findall(r'event="node started".* pid=(\d+)', pod.log.read_text())[-1]
     cluster.run(f"kubectl exec paxoskv-2 -- sh -c 'kill -STOP {pid}'")
     cluster.until(lambda: not pod.is_ready)
     cluster.until(lambda: "node hangs" in pod.log.read_text())
     cluster.until(lambda: pod.is_ready)
-    assert pod.starts == 1
+    assert pod.starts == starts
     cluster.finish()
 
 

@@ -312,8 +312,8 @@ def test_a_start_completes_with_a_refused_node_beside_one_that_serves(machine):
     machine.run("systemctl start paxoskv")
     # The time limit for a start no longer applies to a unit that is active.
     state, restarts, status, run = show(machine, "paxoskv", "ActiveState", "NRestarts", "StatusText", "InvocationID")
-    assert (state, restarts, status.startswith("started with a problem")) == ("active", "0", True)
-    wait_for(lambda: "event=refused" in machine.run(f"journalctl _SYSTEMD_INVOCATION_ID={run}"))
+    assert (state, restarts) == ("active", "0")
+    assert status.startswith("started with a problem: the node on port 7402 is refused")
     assert wait_for_reply("GET", "greeting") == b"hello"
     assert show(machine, "paxoskv", "ActiveState", "InvocationID") == ("active", run)
 
