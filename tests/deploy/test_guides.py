@@ -8,8 +8,10 @@ The blocks that show output have their own tests, which tests/docs/test_every_ex
 import asyncio
 import functools
 import inspect
+import re
 import shutil
 import subprocess
+import sys
 
 import pytest
 from harness import members
@@ -186,6 +188,29 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     on_machine(hosts, 3, steps.restart[:1])
     assert hosts.exit_code(3) == 2
     assert read_keys(hosts) == expected
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+@follows(
+    install=INSTALL,
+    stop_now=("deploy", r"^systemctl (kill .*|stop paxoskv)$"),
+    turn_off=("deploy", r"^echo PAXOSKV_STOP_WHEN_SAFE="),
+)
+def test_the_unit_does_not_stop_at_the_cost_of_a_quorum_unless_it_is_told_to(steps, hosts, capfd):
+    # The gate tells hosts apart by their peer addresses.
+    file, addresses = hosts.folder / "cluster.toml", (f"127.0.0.{host + 1}" for host in FOUNDERS)
+    file.write_text(re.sub(r'(?<=peer = ")[^:]+', lambda _: next(addresses), file.read_text()))
+    hosts.path(2, "/etc/paxoskv").mkdir(parents=True)
+    on_machine(hosts, 2, steps.turn_off)
+    install(hosts, steps.install, *FOUNDERS)
+    settle(hosts, 1, 2, 3)
+    hosts.stop(0)
+    hosts.processes[1].terminate()
+    eventually(lambda: "node 2 waits until it is safe to stop" in hosts.run("paxoskv health"))
+    write_keys(hosts)
+    on_machine(hosts, 1, steps.stop_now)
+    hosts.stop(2)
+    assert re.findall(r'node=(\d) event="stop allowed"', capfd.readouterr().err) == ["1"]
 
 
 @follows(

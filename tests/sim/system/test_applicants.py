@@ -91,10 +91,10 @@ def give_a_new_member_the_old_file(folder, mode="paxos"):
         site.copy()
         await site.apply()
         site.copy(added, text=first)
-        await asyncio.sleep(2)
+        await asyncio.sleep(3)
         await added.stop()
         added.boot()
-        await asyncio.sleep(2)
+        await asyncio.sleep(3)
         assert not added.servers("*.unused-*")
         await site.check()
 
@@ -270,9 +270,9 @@ MUTANTS = {
     Mutant(
         "an applicant keeps its first file",
         "liveness",
-        "paxoskv.server.lifecycle.file_choice:follow_file",
-        "context.request_exit(Edited())",
-        "pass",
+        "paxoskv.server.lifecycle.file_choice:_judge",
+        "Edited() if",
+        "None if",
     ): ask_for_fewer_nodes,
 }
 
