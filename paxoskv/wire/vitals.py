@@ -59,9 +59,9 @@ class Condition(Struct):
     foreign_members: tuple[int, ...] = ()
     """The nodes of another cluster with the same name that dial it as their peer (`server.peers.second_cluster`)."""
     file_problem: str = ""
-    """Under `paxoskv host`: why it could not start with its host's cluster.toml (`server.lifecycle.file_choice`)."""
+    """Under `paxoskv host`: what is wrong with its host's cluster.toml (`server.lifecycle.file_choice`)."""
     needs_file: bool = False
-    """Its host would not find its data directory without that file."""
+    """It cannot use that file, and its host may not find its data directory without it."""
 
 
 class Vitals(Condition):

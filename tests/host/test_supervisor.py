@@ -260,6 +260,7 @@ def test_a_second_edit_overtakes_the_first(tmp_path):
     with Site(tmp_path) as site:
         site.start_all()
         site.wait_for_members(1, 2, 3)
+        original = site.file.read_text()
         site.resize(3)
         site.copy()
         eventually(lambda: all(site.log(host).count("is not a member yet") >= 2 for host in HOSTS))
@@ -269,6 +270,9 @@ def test_a_second_edit_overtakes_the_first(tmp_path):
         site.wait_for_members(*range(1, 7))
         eventually(lambda: len(list(tmp_path.glob(f"*/state/{site.base + 3}.unused-*"))) == 3)
         assert not any("node restarts" in site.log(host) for host in HOSTS)
+
+        (tmp_path / HOSTS[0] / "cluster.toml").write_text(original)
+        eventually(lambda: any("applied epoch 3" in each["message"] for each in site.findings("config-not-used")))
 
 
 def test_a_node_prints_its_stack_for_the_watchdog_and_exports_its_restarts(tmp_path):

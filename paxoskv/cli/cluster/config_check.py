@@ -38,7 +38,8 @@ def check(config_path: Path, name: str | None, data: str | None, as_json: bool) 
         paxoskv config check --config cluster.toml
         paxoskv config check --config cluster.toml --name host-a
 
-    Exits with 2 if the file is invalid or outdated, lacks the host, or would keep a member from starting.
+    Exits with 2 if the file is invalid, lacks the host, or would keep a member from starting, as one does that is older
+    than the last that the member has used. The command does not ask the cluster.
     """
     from paxoskv.host.directories import may_hold_node
     from paxoskv.host.plan import plan_host

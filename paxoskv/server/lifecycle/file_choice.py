@@ -119,22 +119,32 @@ def _host_of(given: Startup) -> str:
         return given.name
 
 
+class _Verdict(NamedTuple):
+    """What a running node makes of the present file."""
+
+    problem: str
+    """Why the node could not start with it, or ""."""
+    exit: Exit | None = None
+    """What an applicant must do about it."""
+    file: ClusterConfig | None = None
+    """The file, if there is no problem."""
+
+
 async def follow_file(context: NodeContext, storage: Storage, startup: Startup) -> None:
     """Keep the node's report on cluster.toml current, and let an applicant follow an edit. Runs until cancelled."""
     assert startup.host_file is not None
-    _report(context, startup.file_problem)
+    verdict = _Verdict(startup.file_problem)
     checked: bytes | None = None
-    wanted: Exit | None = None
+    _report(context, verdict)
     for count in itertools.count():
         text = await asyncio.to_thread(_read, startup.host_file)
         # A file that is written in place may be incomplete, so an applicant acts only once it has stayed the same.
-        if text == checked and wanted and storage.membership.is_applicant:
-            context.request_exit(wanted)
+        if text == checked and verdict.exit and storage.membership.is_applicant:
+            context.request_exit(verdict.exit)
         # Parsing holds the interpreter, and would delay requests if it were repeated for an unchanged file.
-        elif text != checked or (context.vitals.file_problem and count % _RECHECK_COUNT == 0):
-            checked = text
-            problem, wanted = await asyncio.to_thread(_judge, startup, context.options)
-            _report(context, problem)
+        elif text != checked or (verdict.problem and count % _RECHECK_COUNT == 0):
+            checked, verdict = text, await asyncio.to_thread(_judge, startup, context.options)
+        _report(context, verdict)
         await asyncio.sleep(_CHECK_S)
 
 
@@ -145,23 +155,26 @@ def _read(path: Path) -> bytes:
         return b""
 
 
-def _judge(startup: Startup, options: Options) -> tuple[str, Exit | None]:
-    """Return why the running node could not start with the present file, and what an applicant must do about it."""
+def _judge(startup: Startup, options: Options) -> _Verdict:
     assert startup.host_file is not None
     assert startup.file is not None
     try:
         file, given = config.load(startup.host_file), replace(_as_given(startup), join=())
         _start_with(file, given, _find_member(given, options), options, loads_certificates=True)
     except _NoPlace as error:
-        return str(error), Withdrawn(str(error))
+        return _Verdict(str(error), Withdrawn(str(error)))
     except Exception as error:  # All nodes read the same file, so nothing in it may end them.
-        return str(error) or repr(error), None
-    return "", Edited() if startup.file_problem or file.document != startup.file.document else None
+        return _Verdict(str(error) or repr(error))
+    return _Verdict("", Edited() if startup.file_problem or file.document != startup.file.document else None, file)
 
 
-def _report(context: NodeContext, problem: str) -> None:
-    if problem and problem[:_PROBLEM_CHARACTERS_MAX] != context.vitals.file_problem:
+def _report(context: NodeContext, verdict: _Verdict) -> None:
+    problem, file, current = verdict.problem[:_PROBLEM_CHARACTERS_MAX], verdict.file, context.cluster_map
+    if problem and problem != context.vitals.file_problem:
         effect = "this node keeps the settings that it last ran with"
         context.log.warning("cluster.toml not used", reason=problem, effect=effect)
-    context.vitals.file_problem = problem[:_PROBLEM_CHARACTERS_MAX]
-    context.vitals.needs_file = context.options.needs_file
+    # The node can start with such a file, but its host would not start the nodes of the later edits.
+    if file is not None and current.epoch and file.epoch < current.config_epoch:
+        problem = f"{file.path} has epoch {file.epoch}, but the cluster has applied epoch {current.config_epoch}"
+    context.vitals.file_problem = problem
+    context.vitals.needs_file = context.options.needs_file and bool(verdict.problem)

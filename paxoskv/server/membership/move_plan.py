@@ -187,7 +187,11 @@ def from_file(
                 f"the new node {absent[0].id} runs with epoch {other}, and this file has epoch {file.epoch}; give its "
                 "host the newest file, apply that one, and restart the node unless `paxoskv host` runs it"
             )
-        raise Busy(f"the new node {absent[0].id} is not running yet with this file and the address {absent[0].peer}")
+        holder = next((member.id for member in current.members if member.peer == absent[0].peer), 0)
+        raise Busy(
+            f"the new node {absent[0].id} is not running yet with this file and the address {absent[0].peer}"
+            + (f"; if node {holder} still runs there, stop it and rename its data directory" if holder else "")
+        )
     members = [
         replace(known[number], zone=node.zone or known[number].zone)
         if number in known
