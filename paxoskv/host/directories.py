@@ -2,7 +2,7 @@
 
 `PAXOSKV_DATA` names the directory of the host's first node. The others are beside it, and are named by their client
 ports. Without that variable, the file's entries name the directories, and the default places are searched too.
-A directory with any other name, such as `7402.old`, is never used, so renaming one takes it out of service.
+A directory with any other name, such as `7402.old`, is never used.
 """
 
 import contextlib
@@ -15,8 +15,7 @@ from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import file_entry, node_files
 from paxoskv.server.lifecycle.node_files import SavedSettings
-from paxoskv.server.lifecycle.paths import expand_path
-from paxoskv.tools.drop_in import STATE_DIRECTORY
+from paxoskv.server.lifecycle.paths import STATE_DIRECTORY, expand_path
 
 DATA: Final = "PAXOSKV_DATA"
 

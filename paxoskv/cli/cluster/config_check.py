@@ -46,14 +46,11 @@ def check(config_path: Path, name: str | None, data: str | None, as_json: bool) 
 
     host = describe_host(config_path, name, data)
     file, plan = config.load(config_path), plan_host(host)
-    is_listed = any([node.listed_id for node in plan.nodes])
-    objections = {node.data: _find_objection(node, config_path) for node in plan.nodes}
-    # A host whose nodes have joined by themselves needs no entry.
-    if plan.problem and (is_listed or any(objections.values()) or not any([node.stored_id for node in plan.nodes])):
+    if plan.problem:
         raise ConfigurationError(plan.problem)
     rows = []
     for node in plan.nodes:
-        if (objection := objections[node.data]) and node.listed_id:
+        if (objection := _find_objection(node, config_path)) and node.listed_id:
             raise ConfigurationError(objection)
         if node.stored_id:
             state = "omitted" if objection else "member"

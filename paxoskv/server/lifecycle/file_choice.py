@@ -174,7 +174,9 @@ def _report(context: NodeContext, verdict: _Verdict) -> None:
         effect = "this node keeps the settings that it last ran with"
         context.log.warning("cluster.toml not used", reason=problem, effect=effect)
     # The node can start with such a file, but its host would not start the nodes of the later edits.
-    if file is not None and current.epoch and file.epoch < current.config_epoch:
+    # An edit that was cancelled has raised the cluster's epoch too, but has left the members as they were.
+    peers = {member.peer for member in current.members}
+    if file and file.epoch < current.config_epoch and {str(each.peer) for each in file.nodes.values()} != peers:
         problem = f"{file.path} has epoch {file.epoch}, but the cluster has applied epoch {current.config_epoch}"
     context.vitals.file_problem = problem
     context.vitals.needs_file = context.options.needs_file and bool(verdict.problem)

@@ -3,8 +3,10 @@
 import os
 import re
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+STATE_DIRECTORY: Final = "/var/lib/paxoskv"
+"""The only directory in which the systemd units let a node write."""
 _REFERENCE = re.compile(r"^~[^/]*|\$([A-Za-z_]\w*)|\$\{([^}]*)\}")
 
 

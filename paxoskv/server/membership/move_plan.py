@@ -188,9 +188,10 @@ def from_file(
                 "host the newest file, apply that one, and restart the node unless `paxoskv host` runs it"
             )
         holder = next((member.id for member in current.members if member.peer == absent[0].peer), 0)
+        advice = f', which node {holder} has too; see "Replace a host" (docs/guides/hosts.md in the paxoskv source)'
         raise Busy(
             f"the new node {absent[0].id} is not running yet with this file and the address {absent[0].peer}"
-            + (f"; if node {holder} still runs there, stop it and rename its data directory" if holder else "")
+            + (advice if holder else "")
         )
     members = [
         replace(known[number], zone=node.zone or known[number].zone)

@@ -6,10 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from paxoskv.core import features
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.server.lifecycle import upgrade_check
 from paxoskv.server.lifecycle.settings_file import SettingsFile
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.monitoring.logs import NodeLog
+from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
 from paxoskv.storage.directory import datafile
 from paxoskv.tools.local.launcher import free_base_port, prepare
 from paxoskv.wire import peer
@@ -61,6 +63,7 @@ async def test_a_stop_ends_the_wait_without_an_error(startup):
 
 
 async def test_only_the_first_start_listens(startup, monkeypatch):
-    await SettingsFile(startup.directory, startup.resolve()[1], LOG).save()
+    storage = await MemoryStorage.open(MemoryDisk("disk"), Identity("c", 1, "paxos", (1,)))
+    await SettingsFile(startup.directory, startup.resolve()[1], storage, LOG).save()
     monkeypatch.setattr(upgrade_check, "collect_handshakes", lambda *_, **__: pytest.fail("it listens again"))
     await upgrade_check.check_upgrade(startup, LOG, asyncio.Event())
