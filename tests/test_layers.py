@@ -49,7 +49,7 @@ ALLOWED = {
     "frontends.redis.scripting": {"core"},
     "client": {"core", "core.cluster", "core.watch", "wire", "wire.net", "wire.security"},
     "sync": {"client"},
-    "host": {"core", "server", "tools.local", "wire.net"},
+    "host": {"core", "server", "tools", "tools.local", "wire.net"},
     "gateway": {*SERVER, "core", "core.cluster", "transactions", "wire", "wire.net", "client"},
     "sim": {
         *(*ENGINES, *WIRE, *SERVER),

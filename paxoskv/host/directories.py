@@ -15,7 +15,8 @@ from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import file_entry, node_files
 from paxoskv.server.lifecycle.node_files import SavedSettings
-from paxoskv.server.lifecycle.paths import STATE_DIRECTORY, expand_path
+from paxoskv.server.lifecycle.paths import expand_path
+from paxoskv.tools.drop_in import STATE_DIRECTORY
 
 DATA: Final = "PAXOSKV_DATA"
 

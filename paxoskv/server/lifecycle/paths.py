@@ -3,10 +3,8 @@
 import os
 import re
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-STATE_DIRECTORY: Final = "/var/lib/paxoskv"
-"""The only directory in which the systemd units let a node write."""
 _REFERENCE = re.compile(r"^~[^/]*|\$([A-Za-z_]\w*)|\$\{([^}]*)\}")
 
 
