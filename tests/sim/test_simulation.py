@@ -116,6 +116,14 @@ def test_the_refinement_check_allows_an_expiry_in_an_accept_that_a_single_replic
     assert run.Simulations("paxos", None, 300).simulate(1407).failure is None
 
 
+def test_no_row_is_damaged_while_a_short_vote_that_another_replica_lacks_depends_on_it() -> None:
+    assert run.Simulations("paxos", None, 300).simulate(320).failure is None
+
+
+def test_a_sole_replica_without_a_cache_lets_a_remote_transaction_finish() -> None:
+    assert run.Simulations("paxos", None, 300, moves=True).simulate(76).failure is None
+
+
 def test_the_refinement_check_allows_a_confirmed_tombstone_in_place_of_a_damaged_row() -> None:
     assert run.Simulations("paxos", None, 300).simulate(267).failure is None
 

@@ -175,6 +175,9 @@ class _Watch:
         vote = max(row.accepted, row.promised << ballots.STEP_BITS)
         if not all(other == node or self._refinement.holds(other, key, vote) for other in replicas.nodes):
             return False
+        # A replay also skips the journal's short votes that build on the row (U3).
+        if self._has_short_accepts and not self._refinement.is_shared(node, key, replicas.nodes):
+            return False
         rounds = {(other, each) for other, engine in engines.items() for each in _open_rounds(engine, key)}
         if rounds & self._earlier_rounds.setdefault((key, blob, newest.epoch), rounds):
             return False

@@ -229,6 +229,10 @@ class Acceptors:
         """Whether this vote or a later one is durable."""
         return key in self._durable and self._durable[key][1].version >= version
 
+    def durable_version(self, key: bytes) -> Version:
+        """Return the version of the latest durable vote."""
+        return (self._durable[key][1] if key in self._durable else NO_VOTE).version
+
     def rewind(self, key: bytes, stored: Recovered) -> None:
         """Extension: an acceptor continues from a damaged row. What it has lost still counts in the key's tree."""
         ballot, packed, encoded = stored(key)

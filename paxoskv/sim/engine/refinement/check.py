@@ -1,7 +1,7 @@
 """Observes the engines of one run through their requests, messages, journals and answers. It changes nothing."""
 
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any
 
 from paxoskv.core import operations
@@ -75,6 +75,11 @@ class Refinement:
     def holds(self, node: int, key: bytes, accepted: int) -> bool:
         """Whether a node durably has this vote or a later one."""
         return node in self._acceptors and self._acceptors[node].holds(key, to_version(accepted))
+
+    def is_shared(self, node: int, key: bytes, replicas: Iterable[int]) -> bool:
+        """Whether all these replicas durably have a node's latest durable vote, or a later one."""
+        version = self._acceptors[node].durable_version(key)
+        return all([each in self._acceptors and self._acceptors[each].holds(key, version) for each in replicas])
 
     def rewind(self, node: int, key: bytes, stored: Recovered) -> None:
         """Continue from a node's damaged row."""
