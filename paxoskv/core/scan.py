@@ -69,7 +69,8 @@ class ScanOperation(Operation):
 
     With `skips_unreachable`, the page may leave out replica sets that have no quorum. It adds their slots to the bit
     set `unread`, and does not wait for those that are there already. `version_bound` does not cover them. If a set
-    lists its keys but fails a read, that key is added to `stuck`.
+    lists its keys but fails a read, that key is added to `stuck`. `silent` has the slots of all sets that had not
+    answered when the page stopped waiting for one.
 
     An engine leaves keys that have a guard to the transaction layer: it lists them in `guarded`, and answers LOCKED.
     With `awaits_decisions`, the layer waits for the transactions that have locked them to commit or abort (X19).
@@ -84,6 +85,7 @@ class ScanOperation(Operation):
         "keys_only",
         "limit",
         "reads_floors",
+        "silent",
         "skips_unreachable",
         "stuck",
         "unread",
@@ -108,6 +110,7 @@ class ScanOperation(Operation):
         self.version_bound = 0
         self.skips_unreachable = False
         self.unread = 0
+        self.silent = 0
         self.stuck: list[bytes] = []
         self.guarded: list[bytes] = []
         self.awaits_decisions = False

@@ -57,7 +57,9 @@ SETTLED_IDS: Final = "settled-ids"
 STANDBYS: Final = "standbys"
 """The capability of a node that serves the standbys of watches and of lock waiters."""
 STATUS_ONLY: Final = "status-only"
-CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, STANDBYS, *features.ALL)
+WATCH_FEEDS: Final = "watch-feeds"
+"""The capability of a node that can leave renewals and values out of a watch's batches."""
+CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, STANDBYS, WATCH_FEEDS, *features.ALL)
 """The features that this release's client can use."""
 
 HELLO: Final = 0

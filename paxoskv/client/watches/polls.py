@@ -1,9 +1,9 @@
-"""A watch as a sequence of long polls. It changes nodes after a failure, or if another may reach more shards."""
+"""A subscription's sequence of long polls. It changes nodes after a failure, or if another may reach more shards."""
 
 import asyncio
 import contextlib
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
@@ -11,7 +11,19 @@ from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
 from paxoskv.client.store import is_transient
 from paxoskv.core.errors import BadRequest, PaxosKVError
 from paxoskv.core.scan import ALL_SLOTS
-from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN_FIELDS, WAIT, WATCH_CALL, Poll, WatchBatch
+from paxoskv.core.watch.messages import (
+    BASIC_FIELDS,
+    CLOSE,
+    CONFIRM,
+    DOUBT,
+    PLAIN_FIELDS,
+    RESCAN,
+    WAIT,
+    WATCH_CALL,
+    Poll,
+    WatchBatch,
+)
+from paxoskv.wire.client import WATCH_FEEDS
 from paxoskv.wire.net.machine import current_machine
 
 # How long a watch stays on a node that cannot read all shards: if another node may read more, and if all have been
@@ -20,17 +32,45 @@ _STAY_S: Final = 4.0
 _STAY_S_MAX: Final = 60.0
 
 
-class Polls:
-    """One watch's polls, one at a time."""
+class Topic(NamedTuple):
+    """What a watch follows."""
 
-    def __init__(self, router: Router, key: bytes, is_prefix: bool) -> None:
+    key: bytes
+    is_prefix: bool
+    skips_renewals: bool
+
+    def new_poll(self, action: int) -> Poll:
+        """Return the first poll under a new id."""
+        watch_id = current_machine().rng.randbytes(16)
+        return Poll(watch_id, self.key, self.is_prefix, action, skips_renewals=self.skips_renewals)
+
+
+def has_feeds(link: Link) -> bool:
+    """Whether the connected node knows all fields and actions of a poll."""
+    connection = link.connection
+    return connection is not None and connection.hello is not None and WATCH_FEEDS in connection.hello.capabilities
+
+
+def known_fields(link: Link, poll: Poll) -> tuple[object, ...]:
+    """Return the part of a poll that the connected node accepts."""
+    return poll if has_feeds(link) else poll[:BASIC_FIELDS]
+
+
+class Polls:
+    """Polls one node at a time."""
+
+    def __init__(self, router: Router, topic: Topic) -> None:
         self.link: Link | None = None
         """The node that has the watch, if any."""
-        self.key, self.is_prefix = key, is_prefix
+        self.topic = topic
         self.is_scanning = False
+        self.has_state = False
+        """Whether the next page may lack its values."""
+        self.lacks_values = False
+        """Whether the last batch was such a page."""
         self._router = router
         self._failover = Failover(router)
-        self._poll = Poll(b"", key, is_prefix, WAIT)
+        self._poll = Poll(b"", topic.key, topic.is_prefix, WAIT)
         self._unread: dict[Link, int] = {}
         """The slots that each node has left out since the watch was last whole. A failed poll counts as all slots."""
         self._partial_since = math.inf
@@ -64,15 +104,18 @@ class Polls:
         if link is None:
             await self._failover.start_over(BACKOFF_S_MAX)
             raise (self._failure or self._router.unreachable(BACKOFF_S_MAX)).with_traceback(None)
+        action = self._poll.action if waits or self._poll.action == RESCAN else CONFIRM
+        poll = self._poll._replace(action=action, has_state=self.has_state and has_feeds(link))
         try:
-            batch = await self._call(link, self._poll._replace(action=WAIT if waits else CONFIRM))
+            batch = await self._call(link, poll)
         except PaxosKVError as error:
             if is_transient(error):
                 self._unread[link], self._failure = ALL_SLOTS, error
                 self._failover.tried.add(link)
                 self.close()
             raise
-        self._poll = self._poll._replace(cursor=batch.cursor)  # Starting over could starve the last keys (W5).
+        self._poll = poll._replace(action=WAIT, cursor=batch.cursor)  # Starting over could starve the last keys (W5).
+        self.lacks_values = poll.has_state and bool(batch.cursor or batch.ends_scan)
         if batch.unread:
             unread = self._unread[link] = int.from_bytes(batch.unread, "little")
             if self._stalled & ~unread:
@@ -87,6 +130,21 @@ class Polls:
                 self._unread.clear()
         return batch
 
+    def begin_scan_again(self) -> None:
+        """Make the next poll begin a new scan."""
+        self._poll = self._poll._replace(action=RESCAN, cursor=b"")
+
+    async def doubt(self, keys: list[bytes]) -> None:
+        """Make the node send these keys' next states, even if it takes them for renewals (W13)."""
+        if (link := self.link) is None or not has_feeds(link):
+            return  # A node that takes over the watch scans, and an older one sends every renewal.
+        watch_id = self._poll.watch_id
+        try:
+            await link.call(WATCH_CALL, self._poll._replace(action=DOUBT, keys=keys), type(None), fails_over=True)
+        except PaxosKVError:
+            if self.link is link and self._poll.watch_id == watch_id:
+                raise
+
     def close(self) -> None:
         """Make the node forget the watch.
 
@@ -94,7 +152,7 @@ class Polls:
         """
         link, self.link, self._partial_since, self._stalled = self.link, None, math.inf, 0
         if link is not None and not link.has_plain_watches:
-            link.notify(WATCH_CALL, self._poll._replace(action=CLOSE))
+            link.notify(WATCH_CALL, known_fields(link, self._poll._replace(action=CLOSE)))
 
     def _pick(self, wanted: int) -> Link | None:
         """Return a node that may be able to read some of the `wanted` slots."""
@@ -119,13 +177,13 @@ class Polls:
         router.has_sent = True
         # Under the old id, a node that still has the watch would go on after its last batch. If that reply was lost,
         # its changes would never arrive. A new id makes the node start with the current state.
-        self._poll = self._poll._replace(watch_id=current_machine().rng.randbytes(16))
+        self._poll = self.topic.new_poll(WAIT)._replace(cursor=self._poll.cursor)
         return link
 
     async def _call(self, link: Link, poll: Poll) -> WatchBatch:
         if not link.has_plain_watches:
             try:
-                batch = await link.call(WATCH_CALL, poll, WatchBatch, fails_over=True)
+                batch = await link.call(WATCH_CALL, known_fields(link, poll), WatchBatch, fails_over=True)
             except BadRequest as error:
                 if "malformed request" not in str(error):
                     raise

@@ -5,9 +5,9 @@ backlog is empty, the task polls. Otherwise it only reads the keys of the next e
 recent values and costs one batch of memory. The task makes one request at a time, which keeps each key's events in
 order.
 
-There is one exception. When the standby reports keys that the poll in flight has missed, the task sets that poll aside,
-reads those keys, and later goes back to the poll (W10). Cancelling it would cost a scan, although its node may only be
-slow. Its batch may be older or newer than those reads, so the backlog is told which keys they have overtaken (W11).
+A poll may be in flight beside those reads. Another watch of the same `subscription` may have sent it (W14), or the task
+has set it aside to read the keys that the standby has reported as missed (W10). Its batch may be older or newer than
+the reads, so the backlog is told which keys they have overtaken (W11). Polls wait in an inbox until they are applied.
 
 `ReaderPhase` says which request is in flight, and `TRANSITIONS` lists the changes between phases. `_step` chooses the
 request. The phase decides two things:
@@ -37,6 +37,7 @@ import asyncio
 import contextlib
 import math
 import os
+from collections import deque
 from enum import Enum, auto
 from itertools import islice
 from typing import Final, NamedTuple
@@ -44,13 +45,13 @@ from typing import Final, NamedTuple
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.policy import HEAD_START_S, transfer_stalls_at
 from paxoskv.client.store import Event, Owner, is_transient
-from paxoskv.client.watches.backlog import Backlog
-from paxoskv.client.watches.polls import Polls
+from paxoskv.client.watches.backlog import BATCH_BYTES, Backlog, Values
+from paxoskv.client.watches.polls import Polls, Topic
 from paxoskv.client.watches.rereads import Rereads
-from paxoskv.client.watches.standby import Standby
+from paxoskv.client.watches.subscription import Shared, SharedPoll, Subscription
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
 from paxoskv.core.scan import ALL_SLOTS, Item
-from paxoskv.core.watch.messages import WatchBatch
+from paxoskv.core.watch.messages import DOUBTED_MAX, WatchBatch
 from paxoskv.wire.net.machine import current_machine
 
 # An event that was read on demand may be delivered for this long. After that, its key is read again.
@@ -63,8 +64,7 @@ _CHECK_S: Final = 1.0
 # How long an answer counts, unless a poll extends it while the link has contact.
 _RECENT_S: Final = 2.5
 _REREADS_MIN: Final = 4
-_REREADS_MAX: Final = 256
-_REREAD_BYTES: Final = 256 * 1024
+_REREADS_MAX: Final = DOUBTED_MAX
 # How long a scan waits for the application in all, before it runs ahead. If keys are added faster than the application
 # takes events, a scan at its pace would never end, and changes to earlier keys would never arrive (W8).
 _PACED_S: Final = 3.0
@@ -107,36 +107,40 @@ class Coverage(Enum):
     """At `_batch_at`, nothing was left to read."""
 
 
-class _PollInFlight(NamedTuple):
+class _Unapplied(NamedTuple):
     """A poll whose batch has not been applied."""
 
-    task: asyncio.Task[WatchBatch | PaxosKVError]
-    sent_at: float
+    poll: SharedPoll
     overtaken: set[bytes]
     """The keys that have been read since it was sent."""
+    has_joined_late: bool
+    """The watch was in another subscription when it was sent, and so may know a later state of any key."""
 
 
 class WatchReader:
     """Starts at once. It holds no reference to its `Watch`, so that a dropped watch is finalized."""
 
-    def __init__(self, owner: Owner, key: bytes, is_prefix: bool, skips_renewals: bool) -> None:
+    def __init__(self, owner: Owner, shared: Shared, topic: Topic) -> None:
         self.phase = ReaderPhase.IDLE
-        self.backlog = Backlog(key, is_prefix, skips_renewals)
+        self.backlog = Backlog(*topic)
         self.error: BaseException | None = None
         """What has ended the watch, or else what keeps it from reading all its keys."""
-        self._is_prefix = is_prefix
-        self._polls = Polls(owner._router, key, is_prefix)
-        self._rereads = Rereads(owner)
+        self._owner, self._shared, self._topic = owner, shared, topic
+        self._rereads = Rereads(owner, shared.reads)
         self._loop, self._process, self._machine = owner._start(), os.getpid(), current_machine()
         self._is_stop_requested = False
-        self._background = owner._background
-        self._in_flight: _PollInFlight | None = None
+        self._failure: BaseException | None = None
+        """A bug in the subscription's task."""
+        self._inbox: deque[_Unapplied] = deque()
+        """Oldest first. All but the last have their outcome."""
+        self._oldest: SharedPoll | None = None
+        """The first poll in the inbox, for other threads."""
         self._news: asyncio.Future[None] | None = None
         """Resolved when the poll ends, or the standby reports missed keys."""
 
         # What the answers have shown.
         self._needs_scan = False
-        """Whether postponed keys have been given up. Only a new scan finds them again."""
+        """Whether the polls may never bring some change, such as that of a postponed key that was given up."""
         self._is_served = False
         """Whether the latest request succeeded."""
         self._served_at = -math.inf
@@ -156,7 +160,11 @@ class WatchReader:
         self._alarm: asyncio.Future[None] | None = None
         self.task = owner._background.start(self._run())
         self.task.add_done_callback(self._on_done)
-        self._standby = Standby(owner, self._polls, self.backlog, on_missed=self._announce)
+        self._subscription = Subscription(owner, shared, topic, self)
+
+    @property
+    def _polls(self) -> Polls:
+        return self._subscription.polls
 
     # Any thread may use these.
 
@@ -188,8 +196,8 @@ class WatchReader:
     def _still_holds(self, answered_at: float) -> bool:
         """Whether an answer is recent, or its node would have reported a change since (W7)."""
         link = self._polls.link
-        poll, is_awaited = self._in_flight, self.phase in (ReaderPhase.POLLING, ReaderPhase.POLLING_AHEAD)
-        is_polling = is_awaited or (poll is not None and not poll.task.done())
+        poll, is_awaited = self._oldest, self.phase in (ReaderPhase.POLLING, ReaderPhase.POLLING_AHEAD)
+        is_polling = is_awaited or (poll is not None and poll.outcome is None)
         is_followed = is_polling and link is not None and link.health.has_contact
         return is_followed or self._machine.monotonic() < answered_at + _RECENT_S
 
@@ -268,6 +276,36 @@ class WatchReader:
             if self._is_ready(for_first_state):
                 _resolve(waiter)
 
+    # The subscription's side. See `Member`.
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether the watch is current, and holds exactly what its polls have brought so far."""
+        return all([each.poll.outcome is None and not each.overtaken for each in self._inbox]) and self.is_current
+
+    def expect(self, poll: SharedPoll, has_joined_late: bool = False) -> None:
+        """Put a poll into the inbox. If an older one is still there, another watch has moved on without this one."""
+        self._inbox.append(_Unapplied(poll, set(), has_joined_late))
+        if self._oldest is None:
+            self._look_at_inbox()
+        else:
+            _resolve(self._alarm)
+
+    def announce(self) -> None:
+        """Wake the task if it waits for a poll."""
+        _resolve(self._news)
+
+    def ask_for_scan(self) -> None:
+        """Start over, because the polls may never bring some change."""
+        self._needs_scan = True
+        self._fall_behind()
+        self.announce()
+
+    def fail(self, error: BaseException) -> None:
+        """End the watch with this error."""
+        self._failure = error
+        self.task.cancel()
+
     # The task.
 
     def _enter(self, phase: ReaderPhase) -> None:
@@ -279,17 +317,11 @@ class WatchReader:
             self._coverage = Coverage.BEHIND
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
-        error = ClientClosed(CLOSED) if task.cancelled() else task.exception()
+        error = (self._failure or ClientClosed(CLOSED)) if task.cancelled() else task.exception()
         self.error = None if self._is_stop_requested else error
         self.phase = ReaderPhase.IDLE  # A KeyboardInterrupt can end the task before its request has restored this.
         self._enter(ReaderPhase.ENDED)
-        self._standby.close()
-        if self._in_flight is not None:
-            self._in_flight.task.cancel()
-            # A poll may open the watch on its node until its task has ended.
-            self._in_flight.task.add_done_callback(lambda _: self._polls.close())
-        else:
-            self._polls.close()
+        self._subscription.leave(self)
         self._rereads.close()
         self._wake_waiters()
 
@@ -305,13 +337,19 @@ class WatchReader:
     def _is_scan_overdue(self) -> bool:
         return self._polls.is_scanning and self._machine.monotonic() > self._paced_until
 
+    @property
+    def _is_left_behind(self) -> bool:
+        return len(self._inbox) > 1
+
     async def _run(self) -> None:
         while True:
             may_rest = await self._step()
             self._wake_waiters()
+            if self._is_left_behind:
+                continue
             if may_rest and self.backlog and not self._is_asked and not self._is_scan_overdue:
                 await self._sleep(_CHECK_S)
-            if self._taken and self._is_drained and not self._is_asked:
+            if self._taken and self._is_drained and not self._is_asked and not self._is_left_behind:
                 await self._sleep(_LINGER_S)
                 self._taken = 0
 
@@ -319,7 +357,9 @@ class WatchReader:
         """Make the most urgent request. Returns False if it has left open whether the cluster answers."""
         backlog, wants_all = self.backlog, self._wants_first_state
         is_applications_turn = self._is_asked and self._machine.monotonic() > self._reread_at + _FRESH_S
-        if self._is_scan_overdue and not (wants_all or self._is_drained or is_applications_turn):
+        if self._is_left_behind:
+            self._apply(Values.REPLACING if backlog.is_full else Values.KEPT, has_waited=True)
+        elif self._is_scan_overdue and not (wants_all or self._is_drained or is_applications_turn):
             await self._poll(is_ahead=True)
         elif backlog and not wants_all:
             return await self._reread()
@@ -340,13 +380,10 @@ class WatchReader:
         finally:
             timer.cancel()
 
-    def _announce(self) -> None:
-        _resolve(self._news)
-
     def _missed_due_in_s(self) -> float:
         """Return how long the polls have left to deliver the missed keys, before the reader reads them itself."""
-        poll, link = self._in_flight, self._polls.link
-        if not self.backlog.has_missed or poll is None or poll.task.done():
+        poll, link = self._oldest, self._polls.link
+        if not self.backlog.has_missed or poll is None or poll.outcome is not None:
             return math.inf  # Polls come first, or a steady flow of missed keys would starve them.
         if self._polls.is_scanning and self.backlog.has_first_state:
             return 0.0  # However fast its pages come, the scan may be far from these keys.
@@ -355,67 +392,100 @@ class WatchReader:
             due_in_s = max(due_in_s, transfer_stalls_at(link.connection) - self._loop.time())
         return due_in_s
 
-    def _send_poll(self) -> _PollInFlight:
-        if self._needs_scan and not self._polls.is_scanning:
-            self._needs_scan = False
-            self._polls.close()
-        sent_at = self._machine.monotonic()
-        # A poll in flight extends the latest answer. One that is no longer recent must not come back to life that way,
-        # so ask the node to answer at once, and count as behind until it has (W7).
-        waits = sent_at < self._batch_at + _RECENT_S or not self._polls.can_confirm
-        if not waits:
+    def _follows_gap(self, sent_at: float) -> bool:
+        """Whether the latest answer was no longer recent at this time. A poll must not bring it back to life (W7)."""
+        return sent_at >= self._batch_at + _RECENT_S and self._polls.can_confirm
+
+    def _look_at_inbox(self) -> None:
+        if self._inbox and self._follows_gap(self._inbox[0].poll.sent_at):
             self._fall_behind()
-        return _PollInFlight(self._background.start(self._next_batch(waits)), sent_at, set())
+        self._oldest = self._inbox[0].poll if self._inbox else None
 
-    async def _next_batch(self, waits: bool) -> WatchBatch | PaxosKVError:
-        try:
-            return await self._polls.next_batch(waits)
-        except PaxosKVError as error:
-            return error  # Raised here, it would be logged if the watch ends while the poll is set aside.
-        finally:
-            self._announce()
+    @property
+    def _must_start_over(self) -> bool:
+        """Whether the watch needs a scan, or an answer that the others in its subscription will not ask for."""
+        if self._needs_scan:
+            return not self._polls.is_scanning
+        poll, is_shared = self._oldest, len(self._subscription.members) > 1
+        return (
+            is_shared and poll is not None and poll.outcome is None and poll.waits and self._follows_gap(poll.sent_at)
+        )
 
-    async def _wait_for_poll(self, poll: _PollInFlight, is_ahead: bool) -> None:
+    def _move_to(self, subscription: Subscription) -> None:
+        subscription.members[self] = None
+        self._subscription.leave(self)
+        self._subscription, self._oldest = subscription, None
+        self._inbox.clear()
+        if subscription.in_flight is not None:
+            self.expect(subscription.in_flight, has_joined_late=True)
+
+    def _choose_subscription(self) -> None:
+        if self._must_start_over:
+            self._needs_scan = False
+            self._fall_behind()
+            self._move_to(Subscription(self._owner, self._shared, self._topic, self))
+        elif (found := self._subscription.find_another(self)) is not None:
+            # That subscription's node sends what its members lack. Whatever else this watch lacks, it reads itself.
+            self.backlog.postpone_differences(found[1].backlog)
+            self._move_to(found[0])
+
+    async def _wait_for_poll(self, poll: SharedPoll, is_ahead: bool) -> None:
         """Wait until the poll has ended, or missed keys are due. With `is_ahead`, there is no room for those."""
-        while not poll.task.done() and (seconds := math.inf if is_ahead else self._missed_due_in_s()) > 0:
+        while poll.outcome is None and not (self._needs_scan and not self._polls.is_scanning):
+            if (seconds := math.inf if is_ahead else self._missed_due_in_s()) <= 0:
+                return
             news = self._news = self._loop.create_future()
             await (news if seconds == math.inf else asyncio.wait([news], timeout=seconds))
 
     async def _poll(self, is_ahead: bool) -> None:
-        poll = self._in_flight = self._in_flight or self._send_poll()
-        sent_at, has_waited = poll.sent_at, poll.task.done()
+        self._choose_subscription()
+        if not self._inbox:
+            self._subscription.send(waits=not self._follows_gap(self._machine.monotonic()))
         if not is_ahead:
+            if self.backlog.has_postponed:
+                return
             self._taken = 0
+        poll = self._inbox[0].poll
+        has_waited = poll.outcome is not None
         self._enter(ReaderPhase.POLLING_AHEAD if is_ahead else ReaderPhase.POLLING)
         try:
             await self._wait_for_poll(poll, is_ahead)
         finally:
             self._enter(ReaderPhase.IDLE)
-        if not poll.task.done():
-            return
-        self._in_flight, batch = None, poll.task.result()
+        if poll.outcome is not None:
+            self._apply(Values.REPLACING if is_ahead else Values.KEPT, has_waited)
+
+    def _apply(self, values: Values, has_waited: bool) -> None:
+        """Apply the outcome of the oldest poll."""
+        self._apply_outcome(self._inbox.popleft(), values, has_waited)
+        self._look_at_inbox()
+
+    def _apply_outcome(self, unapplied: _Unapplied, values: Values, has_waited: bool) -> None:
+        poll, overtaken, has_joined_late = unapplied
+        batch = poll.outcome
+        assert batch is not None
         if isinstance(batch, PaxosKVError):
             if not is_transient(batch):
-                raise batch
+                raise batch.with_traceback(None)
             # A watch that lacks a shard tries other nodes (W6). One failure there does not disconnect it, because the
             # node that it has left can still serve the other shards.
             self._is_served &= self._coverage is Coverage.PARTIAL
             self._coverage, self.error = Coverage.BEHIND, batch
             return
-        link, now = self._polls.link, self._machine.monotonic()
-        self._paced_until = now + _PACED_S if batch.begins_scan else self._paced_until + now - sent_at
-        if is_ahead and not (batch.begins_scan or poll.overtaken):
-            self.backlog.add_names(batch)
+        now = self._machine.monotonic()
+        self._paced_until = now + _PACED_S if batch.begins_scan else self._paced_until + now - poll.sent_at
+        if self._is_asked and not has_waited:
+            fresh_until = now + _FRESH_S
         else:
-            self.backlog.add(batch, now + _FRESH_S if self._is_asked and not has_waited else -math.inf, poll.overtaken)
-        # Without contact, the reply may have waited in a socket during a pause or an outage. Dating it now would make
-        # an old state count as current, so it gets the time of its request. So does a batch that has waited here.
-        is_recent = not has_waited and link is not None and link.health.has_contact
-        self._served_at = self._batch_at = now if is_recent else sent_at
+            # Shared polls do not wait until this application asks, so a busy one would read most keys again.
+            fresh_until = poll.answered_at + _FRESH_S if len(self._subscription.members) > 1 else -math.inf
+        self.backlog.add(
+            batch, fresh_until, overtaken, Values.MISSING if poll.lacks_values else values, has_joined_late
+        )
+        self._served_at = self._batch_at = poll.answered_at
         self._is_served = int.from_bytes(batch.unread, "little") != ALL_SLOTS
         if batch.is_current and not self._needs_scan:  # A node never calls a batch with unread slots current.
             self._coverage = Coverage.CAUGHT_UP
-            self._standby.step_aside()
         else:
             self._coverage = Coverage.PARTIAL if self._is_served and batch.unread else Coverage.BEHIND
         self.error = Unavailable("a shard has no quorum, so its keys are not watched") if batch.unread else None
@@ -430,23 +500,22 @@ class WatchReader:
         self.backlog.add(WatchBatch(items), -math.inf)
         if is_asked:
             self.backlog.keep_fresh(keys, self._machine.monotonic() + _FRESH_S)
-        if items and not self._is_prefix:
+        if items and not self._topic.is_prefix and not self._needs_scan:
             self._coverage, self._batch_at = Coverage.CAUGHT_UP, sent_at
         return self._record_reads(bool(items), sent_at)
 
     async def _read_postponed(self) -> None:
-        sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, _REREAD_BYTES)
+        sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, BATCH_BYTES)
         items = await self._read(keys)
         self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
         if len(items) < len(keys):
-            self._needs_scan = True
-            self._fall_behind()
+            self.ask_for_scan()
         self._record_reads(bool(items), sent_at)
 
     async def _read_missed(self) -> None:
         """Read missed keys. A failure changes nothing, since the polls still owe these changes."""
         sent_at = self._machine.monotonic()
-        if items := await self._read(self.backlog.take_missed(_REREADS_MAX, _REREAD_BYTES)):
+        if items := await self._read(self.backlog.take_missed(_REREADS_MAX, BATCH_BYTES)):
             self.backlog.add(WatchBatch(items), self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
             self._is_served, self._served_at = True, sent_at
 
@@ -458,9 +527,11 @@ class WatchReader:
         finally:
             self.backlog.being_read = ()
             self._enter(ReaderPhase.IDLE)
-        if self._in_flight is not None:
+        for unapplied in self._inbox:
             # A failed read has shown nothing, so the poll's batch still counts for its key.
-            self._in_flight.overtaken.update([item.key for item in items])
+            unapplied.overtaken.update([item.key for item in items])
+        if self._topic.skips_renewals and (doubted := self.backlog.new_values(items)):
+            self._subscription.doubt(doubted)
         return items
 
     def _key_to_check(self) -> list[bytes]:

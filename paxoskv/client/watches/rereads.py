@@ -19,6 +19,9 @@ _PROBE_S: Final = 0.5
 
 _Shard = tuple[int, ...]
 """The ids of a key's replicas."""
+_Results = list[Item | PaxosKVError]
+UnsentReads = dict[tuple[bytes, ...], asyncio.Future[_Results]]
+"""A client's reads that are about to begin, by their keys."""
 
 
 @dataclass(eq=False)
@@ -26,6 +29,7 @@ class Rereads:
     """Knows which shards have failed a read, and how long each one takes."""
 
     _owner: Owner
+    _unsent: UnsentReads
     _timeouts: dict[_Shard, float] = field(default_factory=dict)
     _failed: dict[_Shard, tuple[PaxosKVError, asyncio.Task[None]]] = field(default_factory=dict)
     """The error and the probing task of each shard that has failed a read."""
@@ -42,7 +46,7 @@ class Rereads:
     async def read(self, keys: list[bytes]) -> list[Item]:
         """Return the state of the keys that can be read. Raises only errors that end the watch."""
         keys, items = list(self.readable(keys)), []
-        for key, result in zip(keys, await bulk.run_each(iter(keys), self._get), strict=True):
+        for key, result in zip(keys, await self._read_together(tuple(keys)), strict=True):
             if isinstance(result, Item):
                 items.append(result)
             elif not is_transient(result):
@@ -50,6 +54,22 @@ class Rereads:
             elif (shard := self._shard_of(key)) not in self._failed:
                 self._failed[shard] = result, self._owner._background.start(self._probe(shard, key))
         return items
+
+    async def _read_together(self, keys: tuple[bytes, ...]) -> _Results:
+        """Watches that share their polls lack the same keys at the same moment, so the first reads for all (W14)."""
+        if (future := self._unsent.get(keys)) is not None:
+            await asyncio.wait([future])
+            return await self._read_together(keys) if future.cancelled() else future.result()
+        future = self._unsent[keys] = asyncio.get_running_loop().create_future()
+        try:
+            try:
+                await asyncio.sleep(0)
+            finally:
+                del self._unsent[keys]  # A watch that comes later may already know a newer state.
+            future.set_result(await bulk.run_each(iter(keys), self._get))
+            return future.result()
+        finally:
+            future.cancel()
 
     def close(self) -> None:
         """End the probes."""

@@ -9,7 +9,9 @@ from typing import Any
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of
 from paxoskv.client.mistakes import AsyncOnly
 from paxoskv.client.store import Event, Owner
+from paxoskv.client.watches.polls import Topic
 from paxoskv.client.watches.reader import WatchReader
+from paxoskv.client.watches.subscription import Shared
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.wire.net.machine import current_machine
 
@@ -31,9 +33,11 @@ class Watch(AsyncGenerator[Event, None], AsyncOnly):
         ClientClosed: The client was closed.
     """
 
-    def __init__(self, owner: Owner, key: Data | None, prefix: Data | None, skip_renewals: bool) -> None:
+    def __init__(
+        self, owner: Owner, shared: Shared, key: Data | None, prefix: Data | None, skip_renewals: bool
+    ) -> None:
         self._reader: WatchReader | None = None
-        self._owner = owner
+        self._owner, self._shared = owner, shared
         self._key, self._prefix, self._skip_renewals = key, prefix, skip_renewals
         self._is_closed = False
         self._has_reported_close = False
@@ -170,7 +174,8 @@ class Watch(AsyncGenerator[Event, None], AsyncOnly):
                 raise BadRequest("watch takes either a key or a prefix")
             if type(self._skip_renewals) is not bool:
                 raise BadRequest(f"skip_renewals is True or False, not {self._skip_renewals!r}")
-            self._reader = WatchReader(self._owner, bytes_of(watched, "key"), self._key is None, self._skip_renewals)
+            topic = Topic(bytes_of(watched, "key"), self._key is None, self._skip_renewals)
+            self._reader = WatchReader(self._owner, self._shared, topic)
         reader = self._reader
         if not reader.is_running and not self.is_closed:
             assert reader.error is not None

@@ -1,6 +1,7 @@
 """The request and the reply of the watch call.
 
-Release e889a799 knows only the first `PLAIN_FIELDS` fields of each, and refuses a longer tuple.
+A node refuses a longer tuple than it knows. One without the capability `WATCH_FEEDS` knows the first `BASIC_FIELDS`
+fields of a poll. Release e889a799 knows only the first `PLAIN_FIELDS` fields of a poll and of a batch.
 
 Its client with a current node: the node keeps the cursors of recently forgotten watches, so W5 holds until the client
 changes nodes. W8 does not hold. After five seconds with unread slots the node fails the poll, so that the client tries
@@ -15,6 +16,9 @@ from typing import Final, NamedTuple
 
 WATCH_CALL: Final = "watch"
 PLAIN_FIELDS: Final = 3
+BASIC_FIELDS: Final = 5
+DOUBTED_MAX: Final = 256
+"""The most keys in one `DOUBT`."""
 
 # The actions of a poll.
 PLAIN: Final = 0
@@ -27,6 +31,10 @@ CLOSE: Final = 3
 """Forget the watch."""
 STAND_BY: Final = 4
 """Like `WAIT`, but never scan, and answer with `Versions`."""
+DOUBT: Final = 5
+"""The watcher has read new values of `keys` itself, so their next states count as changes and not as renewals."""
+RESCAN: Final = 6
+"""Like `WAIT`, but drop the scan in progress, and begin another."""
 
 
 class Poll(NamedTuple):
@@ -38,6 +46,11 @@ class Poll(NamedTuple):
     action: int = PLAIN
     cursor: bytes = b""
     """From the last batch. A node that does not know the id first finishes that scan."""
+    skips_renewals: bool = False
+    """The node may leave out a change of only the TTL. The first poll decides."""
+    has_state: bool = False
+    """The watcher has read the prefix before, so the pages of a scan have empty values."""
+    keys: Sequence[bytes] = ()
 
 
 class Versions(NamedTuple):

@@ -1,5 +1,6 @@
 """A watcher's side of a watch: what it has read, and which changes a batch adds to that."""
 
+import hashlib
 from collections.abc import Callable
 
 from paxoskv.core.scan import Item
@@ -37,19 +38,20 @@ class View:
 
     def apply(self, batch: WatchBatch, admits: Callable[[Item], bool] | None = None) -> list[Item]:
         """Return the changes in a batch. Those that `admits` refuses are left out, and are not recorded."""
-        items = [Item(*fields) for fields in batch.items]
+        # Most items of a repeated scan are unchanged, and cost only these two lookups.
+        versions = self.versions
+        changes = [Item(*item) for item in batch.items if item[2] != versions.get(item[0], 0)]
         if batch.begins_scan:
             self._unlisted, self._unread = set(self.versions), 0
-        self._unlisted.difference_update([item.key for item in items])
+        self._unlisted.difference_update([item[0] for item in batch.items] if self._unlisted else ())
         self._unread |= int.from_bytes(batch.unread, "little")
         if batch.ends_scan:
             # A scan says nothing about the keys that it could not read (W6).
-            items += [Item(key, None, 0, 0) for key in sorted(self._unlisted) if not is_in_slots(key, self._unread)]
+            changes += [Item(key, None, 0, 0) for key in sorted(self._unlisted) if not is_in_slots(key, self._unread)]
             self._unlisted = set()
             self._never_read &= self._unread
-        elif items and not self._is_prefix:
+        elif batch.items and not self._is_prefix:
             self._never_read = 0
-        changes = [item for item in items if item.version != self.versions.get(item.key, 0)]
         if admits is not None:
             changes = list(filter(admits, changes))
         for item in changes:
@@ -58,3 +60,8 @@ class View:
             else:
                 del self.versions[item.key]
         return changes
+
+
+def digest_of(value: bytes) -> bytes:
+    """Return what is kept of a value, to recognise a renewal."""
+    return hashlib.blake2b(value, digest_size=16).digest()

@@ -313,8 +313,11 @@ class Scanner(Component):
         if not operation.skips_unreachable:
             return False
         awaited = [group for group in missing if group not in context.unreachable]
-        is_late = context.now >= (scan.began + operation.deadline) / 2
-        return is_late or not _slots_of(awaited, context.placement.map) & ~operation.unread
+        slots = _slots_of(awaited, context.placement.map)
+        if context.now >= (scan.began + operation.deadline) / 2:
+            operation.silent = slots
+            return True
+        return not slots & ~operation.unread
 
     def tick(self) -> None:
         """Retransmit overdue requests and fail scans that are past their deadline."""

@@ -7,7 +7,7 @@ from paxoskv.core.errors import Overloaded
 from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.system_keys import MAP_KEY
-from paxoskv.core.watch.hub import Host
+from paxoskv.core.watch.host import Host
 from paxoskv.server.dispatcher import Dispatcher
 
 _INTERVAL_S: Final = 0.075

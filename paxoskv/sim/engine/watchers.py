@@ -12,7 +12,8 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item
-from paxoskv.core.watch.hub import TICK_S, Hub, Watch
+from paxoskv.core.watch.feed import Watch
+from paxoskv.core.watch.hub import TICK_S, Hub
 from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.core.watch.view import View
 from paxoskv.sim.engine.members import Members
@@ -20,15 +21,16 @@ from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
 from paxoskv.sim.engine.timeline import Timeline
 
-# Small enough for prefix watches to overflow.
-_DIRTY_KEYS_MAX: Final = 3
+# Small enough for hints to overflow, and for lists of changes to be trimmed.
+_HINTED_MAX: Final = 2
+_CHANGES_BYTES: Final = 1500
 
 
 class WatchHost:
-    """Connects a hub to one incarnation of a node. Implements `core.watch.hub.Host`."""
+    """Connects a hub to one incarnation of a node. Implements `core.watch.host.Host`."""
 
     def __init__(self, replica: Replica, probes: bool) -> None:
-        self.hub = Hub(self, probes, _DIRTY_KEYS_MAX)
+        self.hub = Hub(self, probes, _HINTED_MAX, _CHANGES_BYTES)
         self.replica = replica
         self._engine = replica.engine
         replica.on_hints = self.hub.on_hints

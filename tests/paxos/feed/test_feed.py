@@ -32,7 +32,7 @@ class Watcher:
         self.events = []
         self.is_slow = False
         self.reads = {}
-        self.hub = Hub(self, probes=False, dirty_keys_max=4)
+        self.hub = Hub(self, probes=False, hinted_max=4, changes_bytes=4000)
         self.view = View(*interest)
         self.watch = self.hub.open(interest)
 
@@ -51,6 +51,7 @@ class Watcher:
 
     def step(self):
         self.hub.on_hints(self.cluster.hints.pop(1, ()))
+        self.hub.tick()
         for operation in [operation for operation in self.reads if operation.done]:
             self.reads.pop(operation)(self.cluster.result(operation))
         if self.watch.reply is None and not self.is_slow:
@@ -127,7 +128,7 @@ def test_a_write_on_replicas_that_the_node_did_not_know_arrives():
     assert watcher.run(drop=Hints) == [b"old", b"new"]
 
 
-@catches("W4", "core.watch.hub:Hub.on_hints", "elif not watch.needs_scan:", "elif not watch.is_reading:")
+@catches("W4", "core.watch.feed:Feed.hint", "if is_in_slots(", "if self._is_reading or is_in_slots(")
 def test_a_hint_during_a_read_causes_another_read():
     cluster, watcher = watching()
     watcher.hub.on_hints([(KEY, False)])
@@ -138,7 +139,7 @@ def test_a_hint_during_a_read_causes_another_read():
 
 
 @catches("W4", "core.watch.view:View.apply", "if batch.ends_scan:", "if False:")
-def test_a_slow_watcher_costs_a_bounded_set_and_still_sees_deletes():
+def test_a_slow_watcher_costs_a_bounded_list_and_still_sees_deletes():
     cluster = MovingCluster()
     cluster.put(cluster.up, b"x", b"p/deleted")
     watcher = Watcher(cluster, (b"p/", True))
@@ -148,7 +149,7 @@ def test_a_slow_watcher_costs_a_bounded_set_and_still_sees_deletes():
     for key in [*keys, b"other"]:
         cluster.put(cluster.up, b"x", key)
         watcher.run(seconds=0.01)
-        assert len(watcher.watch.dirty) <= 4
+        assert watcher.watch.feed.changes.size <= 4000
     cluster.call(cluster.up, DELETE, key=b"p/deleted")
     watcher.is_slow = False
     watcher.run()

@@ -60,7 +60,7 @@ def test_a_healthy_watch_reads_nothing_itself_and_its_idle_standby_sends_nothing
             await asyncio.sleep(2)
             assert targets == {polled(stage).host.address}
         await asyncio.sleep(0.05)
-        assert not any(server.node.watches._hub._watches for server in stage.cluster.servers)
+        assert not any(server.node.watches._hub.feeds for server in stage.cluster.servers)
 
     run(script)
 
@@ -145,7 +145,7 @@ def test_a_brief_pause_of_a_locks_queue_does_not_make_a_waiter_leave_it():
     run(script)
 
 
-@rules.catches("W11", "reads are not recorded", READER + "_read", "self._in_flight is not None", "False")
+@rules.catches("W11", "reads are not recorded", READER + "_read", "in self._inbox:", "in ():")
 def test_a_slow_link_causes_no_scan_and_its_late_batch_undoes_nothing():
     async def script(stage, kv):
         async with stage.through(2) as writer, kv.watch(prefix="p/") as watch:
@@ -164,8 +164,8 @@ def test_a_slow_link_causes_no_scan_and_its_late_batch_undoes_nothing():
 
 
 @pytest.mark.parametrize("late", ["value", "delete", "scan"])
-@rules.catches("W11", "no further read", BACKLOG + "add", "self._postponed[item.key] =", "_ =", "delete")
-@rules.catches("W11", "the batch wins", BACKLOG + "add", "return False", "return True", "scan")
+@rules.catches("W11", "no further read", BACKLOG + "add", "self._postponed[key] = size", "pass", "delete")
+@rules.catches("W11", "the batch wins", BACKLOG + "add", "if is_unordered or", "if", "scan")
 def test_a_key_is_read_again_if_a_late_batch_disagrees_on_whether_it_exists(late):
     present, absent = WatchBatch([(b"k", b"v", 5, 0)]), WatchBatch([(b"k", None, 0, 0)])
     backlog = Backlog(b"", is_prefix=True, skips_renewals=False)

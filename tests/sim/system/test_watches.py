@@ -28,7 +28,8 @@ READER = "client.watches.reader:WatchReader."
 BACKLOG = "client.watches.backlog:Backlog."
 POLLS = "client.watches.polls:Polls."
 REREADS = "client.watches.rereads:Rereads."
-HUB = "core.watch.hub:Hub."
+FEED = "core.watch.feed:Feed."
+SHARDS = "core.watch.shards:Shards."
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 key_and_prefix = pytest.mark.parametrize("target", [{"key": "p/k"}, {"prefix": "p/"}], ids=["key", "prefix"])
 
@@ -257,7 +258,7 @@ async def consume_slowly(kv, events, after_each):
     raise AssertionError(f"the watcher has seen only {sorted(seen)}, and the deletes of {deleted}")
 
 
-@catches("W5", POLLS + "_next_batch", "cursor=batch.cursor", "", mode="paxos")
+@catches("W5", POLLS + "_next_batch", ", cursor=batch.cursor", "", mode="paxos")
 @both_modes
 def test_a_slow_watcher_reaches_the_last_key_although_its_node_keeps_changing(mode):
     async def script(stage, kv):
@@ -306,8 +307,7 @@ def test_a_slow_watcher_gets_every_change_although_keys_are_added_faster_than_it
     run(script, mode)
 
 
-@catches("W8", BACKLOG + "add_names", "value is None or", "True or")
-@catches("W8", BACKLOG + "add_names", "self._view.postpone(key)", "pass")
+@catches("W8", BACKLOG + "add", "is_kept = value is None or", "is_kept = True or")
 @catches("W8", BACKLOG + "add", " and not self._postponed", "")
 def test_a_scan_that_runs_ahead_keeps_no_values_and_changes_no_event():
     async def script(stage, kv):
@@ -346,8 +346,8 @@ def hung(stage, *nodes):
 @pytest.mark.parametrize("fault", [killed, paused, isolated, hung])
 @catches("W6", "core.watch.view:View.apply", " if not is_in_slots(key, self._unread)", "", fault=killed)
 @catches("W6", "core.watch.view:View.apply", "self._never_read &= self._unread", "self._never_read = 0", fault=killed)
-@catches("W6", "core.watch.hub:Hub._batch", " and not watch.unread\n", "\n", fault=killed)
-@catches("W6", "core.watch.hub:Hub._scan", "skips_unreachable = True", "skips_unreachable = False", fault=killed)
+@catches("W6", FEED + "_end_scan", "not watch.unread and ", "", fault=killed)
+@catches("W6", SHARDS + "new_page", "skips_unreachable = True", "skips_unreachable = False", fault=killed)
 def test_a_shard_without_a_quorum_silences_only_its_own_keys(fault):
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -422,7 +422,7 @@ async def count_prompt_events(kv, watch, key, writes):
 
 @catches("W6", "core.scan:PageBuilder.advance", "elif not is_in_slots(key, operation.unread):", "else:")
 @catches("W6", "paxos.read.scanner:Scanner._proceed", "self._shard_of", "lambda key: 1")
-@catches("W6", HUB + "_probe_unread", "watch.stuck or ", "")
+@catches("W6", SHARDS + "probe_if_due", "self._stuck or ", "")
 def test_expired_keys_on_a_shard_that_cannot_delete_them_delay_no_other(monkeypatch):
     monkeypatch.setattr("paxoskv.client.watches.standby._STANDBYS_MAX", 0)  # A standby would hide the delays.
 
@@ -454,8 +454,8 @@ def far_away(stage, *nodes, round_trip_s=1.1):
 
 
 @pytest.mark.parametrize("endpoints", ["one", "all"])
-@catches("W6", HUB + "_include_recovered", "max(2 * watch.timeout_s, 4 * watch.probe_s)", "2", endpoints="one")
-@catches("W6", HUB + "tick", "if probe_at <= now", "if False", endpoints="one")
+@catches("W6", SHARDS + "_include", "max(2 * self.timeout_s, 4 * probe_s)", "2", endpoints="one")
+@catches("W6", SHARDS + "probe_if_due", "if self._is_probing", "if True", endpoints="one")
 def test_a_slow_shard_is_watched(endpoints):
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -470,8 +470,8 @@ def test_a_slow_shard_is_watched(endpoints):
     run(script, nodes=5, replicas=3)
 
 
-@catches("W6", HUB + "_include_recovered", "4 * watch.probe_s", "0")
-@catches("W6", HUB + "_serve", "_recovered(watch)", "_recovered(watch); return self._serve(watch)")
+@catches("W6", SHARDS + "_include", "4 * probe_s", "0")
+@catches("W6", FEED + "_route", "elif watch.unread & ~self.shards.unread:", "elif False:")
 def test_a_watch_stays_for_the_first_page_of_a_very_slow_shard():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS[:10], "old"))
@@ -500,7 +500,7 @@ def test_a_watch_stays_while_its_node_gains_shards_but_not_for_one_that_comes_an
             return next(replies)
 
         async with kv.watch(prefix="p/") as watch:
-            polls, replies, links = Polls(watch._reader._polls._router, b"p/", True), batches(), []
+            polls, replies, links = Polls(kv._router, watch._reader._topic), batches(), []
         polls._call = call
         for _ in range(13):
             await polls.next_batch(waits=True)
@@ -555,7 +555,7 @@ def test_events_of_a_lost_shard_neither_delay_the_others_nor_disconnect_the_watc
     run(script, nodes=5, replicas=3)
 
 
-@catches("W7", READER + "_poll", "self._is_served &=", "self._is_served =")
+@catches("W7", READER + "_apply_outcome", "self._is_served &=", "self._is_served =")
 def test_a_failed_poll_never_reconnects_a_watch_that_lacks_a_shard():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -579,7 +579,7 @@ def test_a_failed_poll_never_reconnects_a_watch_that_lacks_a_shard():
 
 
 @catches("W8", BACKLOG + "add_postponed", "self._view.give_up(key)", "pass")
-@catches("W8", READER + "_send_poll", "self._polls.close()", "pass")
+@catches("W8", READER + "_read_postponed", "self.ask_for_scan()", "pass")
 def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach_for_a_while():
     """Only the client's reads fail, so the watch's node has no reason to scan again."""
 
@@ -616,7 +616,7 @@ def test_a_released_client_is_sent_away_by_a_node_that_lacks_a_shard():
     run(script, nodes=5, replicas=3)
 
 
-@catches("W6", "server.clients.watches:Watches._poll", " and not outcome.unread", "")
+@catches("W6", "server.clients.watches:_reply_to", " and not batch.unread", "")
 def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
     async def script(stage, kv):
         async def collect():
@@ -716,15 +716,15 @@ def test_the_error_stays_that_of_the_nodes_that_answer():
     run(script)
 
 
-@catches("W7", HUB + "_serve", "watch.is_current and", "False and")
+@catches("W7", FEED + "_route", "elif watch.is_current and", "elif False and")
 def test_a_watch_with_a_long_read_timeout_stops_being_current_as_soon_as_any_other():
     async def script(stage, kv):
         watch = kv.watch(prefix="p/")
         await watch.first_state()
         node = serving_node(stage)
-        [(served,)] = stage.cluster.servers[node - 1].node.watches._hub._watches.values()
+        [feed] = stage.cluster.servers[node - 1].node.watches._hub.feeds.values()
         await asyncio.sleep(1)
-        served.timeout_s = 8.0
+        feed.shards.timeout_s = 8.0
         with paused(stage, *{1, 2, 3} - {node}):
             await asyncio.sleep(2)
             assert not watch.is_current
@@ -733,7 +733,7 @@ def test_a_watch_with_a_long_read_timeout_stops_being_current_as_soon_as_any_oth
 
 
 @catches("W7", READER + "_still_holds", " and link.health.has_contact", "")
-@catches("W7", READER + "_poll", " and link.health.has_contact", "")
+@catches("W7", "client.watches.subscription:Subscription._run", " and link.health.has_contact", "")
 def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
     async def script(stage, kv):
         async def write(other):
