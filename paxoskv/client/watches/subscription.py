@@ -26,6 +26,8 @@ from paxoskv.wire.net.machine import current_machine
 # the page differ, a scan with values is cheaper, since the node shares its pages among all clients.
 _DIFFERING_MAX: Final = 16
 _DIFFERING_SHARE_MAX: Final = 1 / 8
+# Until it has received more than this in values, a subscription has too little to save by scans without them.
+_SMALL_BYTES: Final = 4096
 
 
 @dataclass(eq=False, slots=True)
@@ -85,6 +87,7 @@ class Subscription:
         self._task: asyncio.Task[None] | None = None
         self._wants_values = True
         """Whether the scan in progress, or the next one, needs values."""
+        self._value_bytes = 0
         self._standby = Standby(owner, self.polls, self.members)
 
     def find_another(self, member: Member) -> tuple["Subscription", Member] | None:
@@ -150,9 +153,12 @@ class Subscription:
 
     async def _next_batch(self, waits: bool) -> WatchBatch:
         polls = self.polls
-        polls.has_state = not self._wants_values and next(iter(self.members)).backlog.has_first_state
+        is_small = self._value_bytes <= _SMALL_BYTES
+        polls.has_state = not (self._wants_values or is_small) and next(iter(self.members)).backlog.has_first_state
         batch = await polls.next_batch(waits)
-        if polls.lacks_values:
+        if is_small:
+            self._value_bytes += sum([len(value or b"") for _, value, _, _ in batch.items])
+        elif polls.lacks_values:
             differing = next(iter(self.members)).backlog.count_differing(batch)
             if differing > max(_DIFFERING_MAX, _DIFFERING_SHARE_MAX * len(batch.items)):
                 self._wants_values = True

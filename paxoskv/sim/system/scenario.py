@@ -157,6 +157,8 @@ class Scenario:
     """If there are any, all Redis clients but the pipeliners use only them."""
     pipeliners: int = 0
     """Redis clients whose commands must fit one serial order. They use nodes and gateways."""
+    crowd: int = 0
+    """How many more watchers of the same key or prefix each watcher's client has."""
     other_cache_bytes: int = 0
     """Unless 0, each new map gives a node's cache either this size or `cache_bytes`."""
     old_journals: float = 0.0

@@ -27,13 +27,14 @@ from paxoskv.sim.system.simulation import simulate
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
     *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing", "gateways"),
-    *("other_cache_bytes", "old_journals", "pipeliners"),
+    *("other_cache_bytes", "old_journals", "pipeliners", "crowd"),
 )
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
 _GATEWAYS_SHARE: Final = 0.25
 _PIPELINERS_SHARE: Final = 0.15
 """Of the seeds without gateways. All others have pipeliners."""
+_CROWDS: Final = (0, 0, 0, 2, 5, 20)
 _SHORT_ACCEPTS_SHARE: Final = 0.3
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
@@ -82,6 +83,8 @@ class SystemSimulations:
             scenario = add_pipeliners(add_gateways(scenario))
         elif is_ordinary and random.Random(f"{seed} has pipeliners").random() < _PIPELINERS_SHARE:
             scenario = add_pipeliners(scenario)
+        if is_ordinary:
+            scenario = replace(scenario, crowd=random.Random(f"{seed} has a crowd").choice(_CROWDS))
         if is_ordinary and random.Random(f"{seed} has short accepts").random() < _SHORT_ACCEPTS_SHARE:
             # The workloads' values are far below the usual size limit.
             scenario = replace(scenario, capacity=replace(scenario.capacity, short_accept_bytes=1))

@@ -31,7 +31,7 @@ from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.redis import RedisTransactions
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.system.trials.catalog import run_trial
-from paxoskv.sim.system.watchers import Watcher
+from paxoskv.sim.system.watchers import Watcher, run_together
 from paxoskv.sim.system.world import World
 from paxoskv.sim.workload import Workload
 
@@ -190,9 +190,10 @@ class _Simulation:
             watched += [(TRANSACTION_PREFIX, self._transactions.keys)] * scenario.transaction_watchers
         for number, (prefix, keys) in enumerate(watched, 1):
             key = rng.choice((prefix, rng.choice(keys)))
-            watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == prefix)
-            self._start_native(watcher.name, watcher.run)
-            self._watchers[watcher] = world.client_processes[-1]
+            names = [f"watcher-{number}", *[f"watcher-{number}.{each + 1}" for each in range(scenario.crowd)]]
+            watchers = [Watcher(world, name, key, is_prefix=key == prefix) for name in names]
+            self._start_native(names[0], partial(run_together, watchers))
+            self._watchers |= dict.fromkeys(watchers, world.client_processes[-1])
         if scenario.lockers:
             quitter = Quitter(world)
             self._start_native("quitter", quitter.run)

@@ -132,6 +132,14 @@ class Watcher:
         return stale or ([] if self._watch is not None and self._watch.is_current else [self._key])
 
 
+async def run_together(watchers: list[Watcher], kv: Client, rng: random.Random) -> None:
+    """Run watchers on one client, so that they share their polls."""
+    async with asyncio.TaskGroup() as tasks:
+        for watcher in watchers[1:]:
+            tasks.create_task(watcher.run(kv, random.Random(rng.getrandbits(64))))
+        await watchers[0].run(kv, rng)
+
+
 class _Renewals:
     """Increments a counter and renews its TTL, and watches it with `skip_renewals`."""
 

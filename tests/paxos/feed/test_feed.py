@@ -145,12 +145,14 @@ def test_a_slow_watcher_costs_a_bounded_list_and_still_sees_deletes():
     watcher = Watcher(cluster, (b"p/", True))
     watcher.run()
     watcher.is_slow = True
+    cluster.put(cluster.up, b"x", b"p/00")  # This answers the poll in flight.
+    watcher.run()
+    cluster.call(cluster.up, DELETE, key=b"p/deleted")
     keys = [b"p/%02d" % number for number in range(30)]
     for key in [*keys, b"other"]:
         cluster.put(cluster.up, b"x", key)
         watcher.run(seconds=0.01)
         assert watcher.watch.feed.changes.size <= 4000
-    cluster.call(cluster.up, DELETE, key=b"p/deleted")
     watcher.is_slow = False
     watcher.run()
     assert sorted(watcher.view.versions) == keys

@@ -591,7 +591,8 @@ def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach
 
         await kv.put_many(dict.fromkeys(KEYS, "old"))
         lost, working_call, state = without_quorum(stage, (1, 2)), kv._call, {}
-        earlier = kv.watch(prefix="p/")  # Only a node's first watch of a prefix scans twice (W2).
+        # Only a node's first watch of a prefix scans twice (W2).
+        earlier = kv.watch(prefix="p/", skip_renewals=True)
         await follow(earlier, {}, 0.5)
         async with kv.watch(prefix="p/") as watch:
             await asyncio.sleep(6)
@@ -806,7 +807,7 @@ def test_the_script_catches_its_mutant(test, arguments, mutant, monkeypatch):
     [
         (READER + "wait", "self._was_impatient = bool(self.backlog)", "self.backlog._view.versions.clear()"),
         (BACKLOG + "add", " and self._view.is_complete", ""),
-        (BACKLOG + "add", "self._is_renewal(item)", "False"),
+        ("client.watches.watch:Watch._start", "None, self._skip_renewals)", "None, False)"),
     ],
     ids=["a cancelled wait forgets the state", "complete too early", "renewals are reported"],
 )
