@@ -157,7 +157,6 @@ class Watcher:
 @rules.catches("W13", "any renewal is left out", FEED + "_owed", "change.renews <= position", "change.renews")
 @rules.catches("W13", "a doubted renewal stays one", CHANGES + "record", "0 if is_doubted else renews", "renews")
 @rules.catches("W13", "a doubt comes too late", CHANGES + "record", "(is_doubted and", "(False and")
-@rules.catches("W13", "a late value is ignored", BACKLOG + "add", "if self._skips_renewals:", "if False:")
 def test_every_watcher_gets_its_events_in_order_and_ends_with_the_last_values():
     for seed in range(SEEDS):
         world, watchers = World(seed), []
@@ -173,13 +172,12 @@ def test_every_watcher_gets_its_events_in_order_and_ends_with_the_last_values():
     "W4", "a read covers later hints", FEED + "_record", "self.changes.number_of(key) <= round_.last", "True"
 )
 def test_a_hint_that_overflows_during_a_read_causes_another_read():
-    world = World(0, hinted_max=1)
+    world = World(0, hinted_max=0, changes_bytes=10**6)
     watcher = Watcher(world)
     world.run()
     world.put(b"k", b"old")
     world.pending.pop()[1]()  # The read takes effect, and its result is on its way.
     world.put(b"k", b"new")
-    world.put(b"other", b"")
     world.run()
     assert watcher.state[b"k"] == b"new"
 
@@ -197,6 +195,23 @@ def test_a_slow_watcher_gets_a_value_that_was_renewed_before_it_caught_up():
     slow.poll()
     world.run()
     assert slow.state[b"k"] == b"new"
+
+
+@rules.catches("W13", "a late value is ignored", BACKLOG + "add", "if self._skips_renewals:", "if False:")
+def test_a_value_that_the_watcher_has_refused_as_late_is_sent_again_when_it_returns():
+    world = World(0, hinted_max=99, changes_bytes=10**6)
+    watcher = Watcher(world)
+    world.put(b"k", b"a")
+    world.run()
+    world.put(b"k", b"b")
+    for _ in "read", "result":
+        world.pending.pop()[1]()
+    world.store[b"k"] = Item(b"k", b"a", next(world.versions), 10**12)  # Its hint is late.
+    watcher.backlog.add(WatchBatch(watcher.read([b"k"])), math.inf)
+    world.run()
+    world.put(b"k", b"b")
+    world.run()
+    assert watcher.state[b"k"] == b"b"
 
 
 test_mutant = rules.mutant_test()

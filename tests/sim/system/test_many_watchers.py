@@ -11,7 +11,7 @@ from paxoskv.client.watches.backlog import BATCH_BYTES
 from paxoskv.core.limits import Capacity
 from sim.system import scripted
 from sim.system.scripted import run
-from sim.system.test_watches import open_watches, serving_node, without_quorum
+from sim.system.test_watches import far_away, open_watches, serving_node, without_quorum
 
 READER = "client.watches.reader:WatchReader."
 SUBSCRIPTION = "client.watches.subscription:Subscription."
@@ -39,6 +39,11 @@ async def all_current(stage, copies, within_s, key=None, value=None):
     await stage.until(lambda: all(each.watch.is_current and each.state.get(key) == value for each in copies), within_s)
 
 
+def close_standby(copy):
+    """A standby would make up for many a fault of the polls."""
+    copy.watch._reader._subscription._standby.close()
+
+
 def count(stage, name):
     return sum(server.node.driver.engine.status()["engine"][name] for server in stage.cluster.servers if server.node)
 
@@ -50,7 +55,7 @@ def slow_down_peers(stage, cpu_s_per_byte):
 
 @pytest.fixture
 def short_pages(monkeypatch):
-    monkeypatch.setitem(scripted.ROOMY, "capacity", replace(Capacity(), page_bytes=300))
+    monkeypatch.setitem(scripted.ROOMY, "capacity", replace(Capacity(), page_bytes=1500))
 
 
 # One feed on a node.
@@ -136,6 +141,7 @@ def test_a_watch_that_has_missed_most_keys_gets_them_in_pages():
         await kv.put_many(values)
         copy = Copy(kv)
         await all_current(stage, [copy], 1)
+        close_standby(copy)
         with stage.cut_off():
             stage.forget_connections()
             await stage.remote(lambda other: other.put_many(dict.fromkeys(values, "new")))
@@ -189,7 +195,8 @@ def test_the_pages_that_wait_for_a_silent_shard_do_not_fill_the_queue():
         keys = [b"p/%02d/k" % number for number in range(60)]
         key = [each for each in keys if each not in without_quorum(stage, (4, 5), keys)][-1]
         await kv.put(key, "v")
-        with stage.paused(4, 5):
+        with far_away(stage, 4, 5, round_trip_s=2.4):
+            await asyncio.sleep(8)
             copies = [Copy(kv, each[:-1]) for each in keys]
             await stage.until(lambda: copies[keys.index(key)].state, within_s=3)
 
@@ -273,6 +280,8 @@ def test_a_watch_that_joins_another_reads_what_that_has_already_been_sent():
         await asyncio.sleep(0.1)
         second = Copy(kv)
         polls = (await second.watch.__aenter__())._reader._polls
+        close_standby(first)
+        close_standby(second)
         next_batch, polls.next_batch = polls.next_batch, scan_before_the_write
         await all_current(stage, [second], 0.5, b"p/k", b"v")
 
@@ -297,14 +306,15 @@ def test_a_watch_that_joins_another_is_not_sent_back_in_time_by_its_poll():
         first = Copy(kv)
         polls = (await first.watch.__aenter__())._reader._polls
         next_batch, polls.next_batch = polls.next_batch, delay
-        first.watch._reader._subscription._standby.close()
+        close_standby(first)
+        Copy(kv, "other/")  # Its poll keeps the client in contact with the node.
         await asyncio.sleep(2)
         await kv.put("p/k", "deleted before the second watch began")
         await asyncio.sleep(0.05)
         await kv.delete("p/k")
         second = Copy(kv)
         await asyncio.sleep(2)
-        assert sum(open_watches(stage)) == 1
+        assert second.watch._reader._subscription is first.watch._reader._subscription
         assert second.events == 1
 
     run(script)
