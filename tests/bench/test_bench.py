@@ -359,6 +359,19 @@ def test_lock_hand_overs_are_measured_on_each_system(systems: str, ratios: list[
     assert all(figures[ratio]["1"]["ratio"] > 0 for ratio in ratios)
 
 
+@pytest.mark.parametrize(
+    "systems",
+    ["raft", pytest.param("paxos,etcd", marks=pytest.mark.skipif(not HAS_ETCD, reason="etcd is not installed"))],
+)
+def test_many_watchers_are_measured_on_each_system(systems: str, tmp_path: Path) -> None:
+    run("bench.watchers", "--quick", "--systems", systems, "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert ("CPU over etcd's" in figures) == ("etcd" in systems)
+    for system in systems.split(","):
+        assert figures["write to last watcher, ms"][system]["median"] > 0
+        assert figures["current after a death, ms"][system]["median"] > 0
+
+
 def test_the_catch_up_benchmark_measures_an_idle_and_a_busy_cluster(tmp_path: Path) -> None:
     run("bench.catch_up", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())

@@ -32,7 +32,7 @@ var (
 	keys         = flag.Int("keys", 10000, "number of keys")
 	valueSize    = flag.Int("value-size", 64, "bytes")
 	readRatio    = flag.Float64("read-ratio", 0, "share of linearizable reads, or scans")
-	operation    = flag.String("op", "put", "put, incr or rmw; scan: scans in place of reads, and inserts of new keys; lock: see locks.go")
+	operation    = flag.String("op", "put", "put, incr or rmw; scan: scans in place of reads, and inserts of new keys; lock, watch: see locks.go and watches.go")
 	scanLength   = flag.Int("scan-length", 100, "with --op scan, each wants from 1 to so many keys")
 	distribution = flag.String("distribution", "uniform", "uniform, zipf, latest, one-key or sequential")
 	rate         = flag.Float64("rate", 0, "operations a second, sent when they are due; 0: closed loops")
@@ -116,6 +116,10 @@ func main() {
 	}
 	if *operation == "lock" {
 		contendForLock()
+		return
+	}
+	if *operation == "watch" {
+		followPrefix()
 		return
 	}
 	rand.Seed(time.Now().UnixNano()) // The ZooKeeper client picks its server with this generator.

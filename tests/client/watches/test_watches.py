@@ -16,7 +16,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.client.blocking.watch import BlockingWatch
-from paxoskv.core.watch.messages import WAIT, WATCH_CALL, Poll, WatchBatch
+from paxoskv.core.watch.messages import DOUBT, WAIT, WATCH_CALL, Poll, WatchBatch
 
 pytestmark = pytest.mark.cluster("sharded", "raft")
 
@@ -137,6 +137,19 @@ async def test_a_cursor_cannot_leave_the_prefix(kv):
     for key, is_prefix, cursor in (b"b", True, b"a"), (b"b", True, b"c"), (b"b", False, b"b1"):
         with pytest.raises(paxoskv.BadRequest, match="within its prefix"):
             await link.call(WATCH_CALL, Poll(bytes(16), key, is_prefix, WAIT, cursor), WatchBatch, False)
+
+
+@one_mode
+async def test_a_watch_cannot_doubt_other_keys_or_too_many(kv):
+    link = kv._router.pick(b"", (), True)
+    for key, is_prefix, keys in (
+        (b"b", True, [b"c"]),
+        (b"b", False, [b"b1"]),
+        (b"", True, [b""]),
+        (b"b", True, [b"b"] * 257),
+    ):
+        with pytest.raises(paxoskv.BadRequest, match="doubt"):
+            await link.call(WATCH_CALL, Poll(bytes(16), key, is_prefix, DOUBT, keys=keys), type(None), False)
 
 
 @one_mode
