@@ -26,7 +26,7 @@ async def _follow(endpoints: str, clients: int, watchers: int, keys: int, value_
             seen[event.value] += 1
 
     async def wait_for(value: bytes, events: int) -> None:
-        while seen[value] < events or not all(watch.is_current for watch in watches):
+        while seen[value] < events or not all(watch.is_current for watch in watches):  # noqa: ASYNC110
             await asyncio.sleep(_LOOK_S)
 
     async with contextlib.AsyncExitStack() as stack:

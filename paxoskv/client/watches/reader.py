@@ -155,6 +155,10 @@ class WatchReader:
         """The application's waits, and whether each is for the whole first state."""
         self._was_impatient = False
         """Whether a wait was cancelled while its event was being read again."""
+        self._woken_at = math.inf
+        self._lag_s = 0.0
+        """How long the event loop took to resume the last wait. Events stay fresh for that much longer: on a saturated
+        loop, those that are read again would come just as late, and the reads would keep it saturated."""
         self._taken = 0
         """Events taken since their keys were last read again on demand."""
         self._alarm: asyncio.Future[None] | None = None
@@ -223,11 +227,12 @@ class WatchReader:
         if self._is_ready(for_first_state):
             return
         waiter: asyncio.Future[None] = self._loop.create_future()
-        self._waiters[waiter] = for_first_state
+        self._waiters[waiter], self._woken_at = for_first_state, math.inf
         timer = None if seconds == math.inf else self._loop.call_later(seconds, _resolve, waiter)
         _resolve(self._alarm)
         try:
             await waiter
+            self._lag_s = max(self._machine.monotonic() - self._woken_at, 0.0)
         except asyncio.CancelledError:
             # Let the next wait take the event as it is. If each wait were cancelled before the event had been read
             # again, and the next came when it was no longer fresh, the application would never get one.
@@ -249,7 +254,7 @@ class WatchReader:
 
     def take_if_fresh(self) -> Event | None:
         """Like `take`, if that needs no wait. Most events of a large first state come this way."""
-        if self._is_stopped or not self.backlog.is_fresh(self._machine.monotonic()) or not self.is_in_own_loop():
+        if self._is_stopped or not self._is_fresh or not self.is_in_own_loop():
             return None
         return self.take()
 
@@ -260,6 +265,10 @@ class WatchReader:
             _resolve(self._alarm)
         return events
 
+    @property
+    def _is_fresh(self) -> bool:
+        return self.backlog.is_fresh(self._machine.monotonic() - self._lag_s)
+
     def _is_ready(self, for_first_state: bool) -> bool:
         backlog = self.backlog
         if self._is_stopped:
@@ -269,12 +278,13 @@ class WatchReader:
         if not backlog:
             return False
         may_take_long = self.phase is ReaderPhase.POLLING
-        return backlog.is_fresh(self._machine.monotonic()) or may_take_long or self._was_impatient
+        return self._is_fresh or may_take_long or self._was_impatient
 
     def _wake_waiters(self) -> None:
         for waiter, for_first_state in self._waiters.items():
-            if self._is_ready(for_first_state):
-                _resolve(waiter)
+            if not waiter.done() and self._is_ready(for_first_state):
+                self._woken_at = self._machine.monotonic()
+                waiter.set_result(None)
 
     # The subscription's side. See `Member`.
 

@@ -249,6 +249,19 @@ def test_the_watches_of_one_client_share_their_polls_and_survive_each_other(mode
     run(script, mode)
 
 
+@rules.catches("W8", "a late event loop makes events stale", READER + "_is_fresh", " - self._lag_s", "")
+def test_a_saturated_client_does_not_read_every_event_again():
+    async def script(stage, kv):
+        await kv.put_many({f"p/{number}": "v" for number in range(100)})
+        copy = Copy(kv)
+        for _ in range(15):
+            asyncio.get_running_loop().pause(0.6)
+            await asyncio.sleep(0)
+        assert copy.events == 100
+
+    run(script)
+
+
 @rules.catches("W14", "a slow watch keeps all values", READER + "_step", "if backlog.is_full", "if False")
 def test_a_watch_that_takes_no_events_delays_no_other_and_holds_one_batch():
     async def script(stage, kv):
