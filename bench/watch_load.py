@@ -14,11 +14,13 @@ from typing import Final
 import click
 
 import paxoskv
+from bench.measuring import tune_collector
+from paxoskv.wire.net import loops
 
 _LOOK_S: Final = 0.005
 
 
-async def _follow(endpoints: str, clients: int, watchers: int, keys: int, value_size: int, prefix: str) -> None:
+async def _follow(endpoints: str, clients: int, watchers: int, keys: int, value_size: int, prefix: str) -> int:
     seen: Counter[bytes | None] = Counter()
 
     async def count_events(watch: paxoskv.Watch) -> None:
@@ -44,6 +46,7 @@ async def _follow(endpoints: str, clients: int, watchers: int, keys: int, value_
                 print(time.monotonic() - began, flush=True)
             for task in tasks:
                 task.cancel()
+    return 0
 
 
 @click.command(help=__doc__)
@@ -54,7 +57,8 @@ async def _follow(endpoints: str, clients: int, watchers: int, keys: int, value_
 @click.option("--value-size", type=int, required=True, help="Bytes in each value.")
 @click.option("--prefix", required=True, help="The prefix to watch.")
 def main(endpoints: str, clients: int, watchers: int, keys: int, value_size: int, prefix: str) -> None:
-    asyncio.run(_follow(endpoints, clients, watchers, keys, value_size, prefix))
+    tune_collector()
+    sys.exit(loops.run(lambda: _follow(endpoints, clients, watchers, keys, value_size, prefix)))
 
 
 if __name__ == "__main__":

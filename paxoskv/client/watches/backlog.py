@@ -205,6 +205,8 @@ class Backlog:
             for key in sorted(versions.keys() & overtaken):
                 self._postponed.setdefault(key, 0)
                 self._view.postpone(key)
+        if self._missed:
+            self._missed = {each[0]: each for each in self.lacking(self._missed.values())}
         if self._first_state is None and self._view.is_complete and not self._postponed:
             self._first_state = set(items)
 
