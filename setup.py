@@ -25,6 +25,7 @@ COMPILED = [
     "paxos",
     "raft",
     "server/checkpointer.py",
+    "server/clients/admission.py",
     "server/clients/connection.py",
     "server/clients/port.py",
     "server/clients/request_policy.py",

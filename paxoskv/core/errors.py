@@ -117,6 +117,10 @@ class DecodeError(PaxosKVError, ValueError):
         """The stored bytes."""
 
 
+BEYOND_CAPACITY: Final = 1
+"""The `version` of an `Overloaded` result that means the load as a whole, and not one limit. Clients should not insist."""
+
+
 class Overloaded(PaxosKVError):
     """The node has reached its limit of pending operations or replies. Nothing changed."""
 

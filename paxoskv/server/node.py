@@ -161,6 +161,7 @@ class Node:
         driver, peers = self.driver, self.peers
         engine = driver.engine
         if answers:
+            self.dispatcher.admission.record_results(answers)
             self.dispatcher.deliver(answers)
         if engine.leader_hint != self._leader_hint:
             self._leader_hint = engine.leader_hint
@@ -194,6 +195,7 @@ class Node:
         self.context.log.info(
             "cluster map", epoch=current.epoch, members=named(current.ids), moving=current.move is not None
         )
+        self.dispatcher.admission.follow_map()
         self.clients.update_limit()
         self.clients.announce_cluster_state()
         self._reconciler.wake()
@@ -257,6 +259,7 @@ class Node:
             "watches": self.watches.count,
             "lock_waiters": self.lock_waiters.count,
             "transactions": driver.transactions.status(),
+            "admission": self.dispatcher.admission.status(),
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
             "corrupt_frames": self.peers.listener.corrupt_frames,

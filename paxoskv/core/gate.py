@@ -1,0 +1,466 @@
+"""Admission control by waiting time. It stands in front of the engine and the transaction layer, in both modes.
+
+A write that has been proposed cannot be withdrawn. If a node starts more than its replicas can complete, they work
+through writes whose callers have left, and every outcome is unknown. So the excess must wait here, where a refusal is
+still definite. This module does no I/O and reads no clock.
+
+Requests are divided into *lanes* by replica set and by class: writes, reads, scans and transactions. A slow disk thus
+delays no reads, and a lost shard no other shard. A lane has a *target* latency, which is a few times its latency
+without load, the *base*. It is in one of these states:
+
+    State       Begins when                                      Requests in flight   A request waits at most
+    Open        Nothing has waited for a second                  Any number           -
+    Limited     Even the fastest results miss the target         A window             Until it could barely finish
+    Shedding    The queue has kept growing for a second          The same             A twentieth of its timeout
+
+An open lane only samples a few latencies in each batch of results. As in CoDel, the evidence of a queue is that *no*
+result is prompt: a contended key delays only some. A stall gives no evidence, because it has no results.
+
+The window follows the latency, as in TCP Vegas. A burst waits, and drains at the full capacity. Only arrivals that
+keep exceeding the capacity start shedding, which keeps the queue short enough to vanish when they end.
+
+Latency also rises if a disk or a link has become slower, and a small window would then only cost throughput. So a
+limited lane *probes* its base, as BBR does: it runs two rounds with the smallest window, of which the first empties the
+replicas' queues. If the second is still slow, load was not the cause, and the lane opens with a higher target.
+
+The rules, which docs/internals/overload.md lists with their tests:
+
+(A1) A refused request has not started. Once it has started, the gate never answers it.
+(A2) The writes of one connection to one key start in their order of arrival.
+(A3) Work that ends other work does not wait.
+(A4) Connections take turns, so one that sends little waits for at most one request of each other.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Sequence
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.cluster.layout import Nodes
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import (
+    DELETE,
+    ERROR_STATUS_MIN,
+    EXPIRE,
+    GET,
+    RENEW,
+    TRANSACTION,
+    Operation,
+    value_bytes,
+)
+from paxoskv.core.results import Result
+from paxoskv.core.scan import ScanOperation
+
+Answers = list[tuple[Operation, Result]]
+
+REFUSED: Final = Result(
+    errors.Overloaded.status,
+    b"more requests arrive than the cluster can serve; nothing was changed, send fewer or try again later",
+    errors.BEYOND_CAPACITY,
+)
+TICK_S: Final = 0.05
+"""While requests wait, the driver must call `advance` at least this often."""
+
+_NEVER: Final = float("inf")
+_WRITES: Final = 0
+_READS: Final = 1
+_SCANS: Final = 2
+_TRANSACTIONS: Final = 3
+
+_TARGET_S: Final = 0.25
+"""The usual target. It is far above a healthy cluster's latency, and leaves room for large batches."""
+_TARGET_SHARE: Final = 0.25
+"""A request with a short timeout has this share of it as its target, so that it still ends in time."""
+_BASE_TIMES: Final = 3.0
+"""The target is at least this multiple of the base, since a write may take three round trips where another took one."""
+_BASE_DECAY: Final = 0.9
+"""A faster sample lowers the base by no more than this factor, so that one lucky request does not define it."""
+_SAMPLES: Final = 4
+"""The results of one batch that an open lane looks at."""
+_LATE_S: Final = 0.1
+"""A lane is limited once all samples have missed the target for this long. After a stall, they do so only briefly."""
+_WINDOW_MIN: Final = 8
+_PROBE_ROUNDS: Final = 2
+_PROBE_EVERY_MS: Final = 8000
+"""Limited lanes probe again at multiples of this in cluster time. If they did not do so together, each would take the
+queues of the others for its base, and raise its target."""
+_CALM_S: Final = 1.0
+"""A lane opens when nothing has waited for this long."""
+_STUCK_S: Final = 1.0
+"""After this long without a result beyond the target, the requests in flight stop counting. They may all be waiting for
+one key, and must not block the others."""
+_INTERVAL_S: Final = 0.25
+_GROWING_INTERVALS: Final = 4
+"""Shedding begins when the queue has grown in this many intervals more than not. A burst arrives in fewer."""
+_GROWTH: Final = 1.1
+"""A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
+_SHEDDING_SHARE: Final = 0.05
+"""The share of its timeout for which a request may wait while the lane sheds."""
+_SPARE_SHARE: Final = 0.1
+"""A request does not start with less than this share of its timeout left, or less than two targets. It would probably
+end in doubt."""
+_EXEMPT_MAX: Final = 1024
+"""The exempt requests that a lane may have in flight. Further ones wait, so that they cannot cause an overload."""
+
+
+def ends_other_work(operation: Operation) -> bool:
+    """Whether an operation has the form in which locks and leases are renewed or released (A3)."""
+    kind, condition = operation.kind, operation.condition
+    if kind in (EXPIRE, RENEW):
+        return True
+    names_holder = type(condition) is bytes or (type(condition) is int and condition > 0)
+    return names_holder and (kind == DELETE or (operation.expiry or 0) > 0)
+
+
+class _Waiting:
+    """A request in a queue."""
+
+    def __init__(self, operation: Operation, size: int, since: float) -> None:
+        self.operation = operation
+        self.size = size
+        self.since = since
+
+
+class _Queue:
+    """The requests of one connection that wait in one lane, oldest first."""
+
+    def __init__(self) -> None:
+        self.requests: deque[_Waiting] = deque()
+        self.keys: dict[bytes, int] = {}
+        """The number of requests on each key."""
+
+
+class _Lane:
+    """The requests of one class on one replica set."""
+
+    def __init__(self) -> None:
+        self.base_s = _NEVER
+        self.late_since = _NEVER
+        """While open: since when all samples have missed the target."""
+        self.limit: _Limit | None = None
+        """None while open."""
+
+    def target_s(self, timeout_s: float) -> float:
+        """Return the latency that a request with this timeout should not exceed."""
+        return max(min(_TARGET_S, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
+
+
+class _Limit:
+    """The state of a lane that is not open."""
+
+    def __init__(self, lane: _Lane, late_s: float, now: float) -> None:
+        self.lane = lane
+        self.window = float(_WINDOW_MIN)
+        self.in_flight: set[Operation] = set()
+        self.exempt: set[Operation] = set()
+        """The requests in flight that take no place in the window."""
+        self.queues: OrderedDict[object, _Queue] = OrderedDict()
+        """By connection, in the order of their turns. None is empty."""
+        self.waited_at = now
+        """When a request was last seen waiting."""
+        self.served_at = now
+        """When a request last had a result other than an error."""
+        self.moved_at = now
+        """When a place in the window last became free."""
+        self.late_s = late_s
+        """Until the first probe has ended: the latency that has caused the limit. Then infinity."""
+        self.probe_rounds = _PROBE_ROUNDS
+        """The rounds that the current probe still needs, or 0."""
+        self.round_began_at = now
+        self.is_shedding = False
+        self.growing_intervals = 0
+        self.interval_began_at = now
+        self.arrived = self.served = self.refused = 0
+        """The counts of the current interval."""
+
+    @property
+    def has_room(self) -> bool:
+        return len(self.in_flight) < (_WINDOW_MIN if self.probe_rounds else self.window)
+
+    def may_start(self, waiting: _Waiting, now: float) -> bool:
+        """Whether a request has not waited for too long."""
+        timeout_s = waiting.operation.deadline - waiting.since
+        patience_s = _SHEDDING_SHARE * timeout_s
+        if not self.is_shedding:
+            spare_s = max(_SPARE_SHARE * timeout_s, 2 * self.lane.target_s(timeout_s))
+            patience_s = max(patience_s, timeout_s - spare_s)
+        return not now - waiting.since > patience_s
+
+    def record_latency(self, operation: Operation, now: float) -> None:
+        """Advance the probe, or adapt the window."""
+        latency_s = now - operation.started_at
+        self.served, self.served_at = self.served + 1, now
+        if self.probe_rounds:
+            if operation.started_at >= self.round_began_at:
+                self.probe_rounds, self.round_began_at = self.probe_rounds - 1, now
+                if not self.probe_rounds:
+                    self.lane.base_s = latency_s
+        else:
+            # Over one round, these steps move the window halfway to the size at which the latency meets the target.
+            target_s = self.lane.target_s(operation.deadline - operation.started_at)
+            step = 1.0 if 3 * latency_s <= target_s else (target_s / latency_s - 1) / 2
+            if step < 0 or self.queues:
+                self.window = max(self.window + step, _WINDOW_MIN)
+
+    def end_interval(self, now: float) -> None:
+        """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
+        if now < self.interval_began_at + _INTERVAL_S or not self.served:
+            return
+        is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
+        count = self.growing_intervals = min(max(self.growing_intervals + 2 * is_growing - 1, 0), _GROWING_INTERVALS)
+        self.is_shedding = count == _GROWING_INTERVALS or (self.is_shedding and count > 0)
+        self.interval_began_at = now
+        self.arrived = self.served = self.refused = 0
+
+
+class Gate:
+    """One node's gate.
+
+    The driver passes new requests to `admit`, and results to `record_results`. While `is_limiting`, it calls `advance`
+    after both, and then `take_started` and `take_refused`. Each request leaves through exactly one of these three.
+    """
+
+    def __init__(self, capacity: Capacity, cluster_map: ClusterMap) -> None:
+        self.is_limiting = False
+        """Whether any lane is not open."""
+        self.waiting = 0
+        self.refusals = 0
+        self.waited_s = 0.0
+        """The total time for which requests have waited."""
+        self._capacity = capacity
+        self._placement = Placement(cluster_map)
+        self._lanes: dict[Nodes, list[_Lane]] = {}
+        """By replica set, and then by class."""
+        self._limits: list[_Limit] = []
+        self._waiting_bytes = 0
+        self._started: list[Operation] = []
+        self._refused: Answers = []
+        self._swept_at = -_NEVER
+        self._probe_number = 0
+
+    def admit(self, operations: Sequence[Operation], connection: object, now: float) -> Sequence[Operation]:
+        """Return the operations or scans that start at once. The others leave later."""
+        if not self.is_limiting:
+            for operation in operations:
+                operation.started_at = now
+            return operations
+        for each in operations:
+            self._enter(each, connection, value_bytes(each.argument, each.condition), ends_other_work(each), now)
+        return ()
+
+    def admit_transaction(self, operation: Operation, connection: object, size: int, ends_hold: bool, now: float) -> bool:
+        """Return whether a transaction starts at once. Otherwise its operation leaves later."""
+        if not self.is_limiting:
+            operation.started_at = now
+            return True
+        self._enter(operation, connection, size, ends_hold, now)
+        return False
+
+    def record_results(self, answers: Answers, now: float) -> None:
+        """Learn from a batch of results. Errors say nothing about load: timeouts come from a stall too."""
+        step = 1 if self.is_limiting else len(answers) // _SAMPLES + 1
+        for index in range(len(answers) - 1, -1, -step):
+            operation, result = answers[index]
+            if operation.started_at > now:
+                continue  # It is the node's own, or was refused.
+            lane = self._lane_of(operation)
+            if (limit := lane.limit) is not None:
+                if operation in limit.in_flight:
+                    limit.in_flight.remove(operation)
+                    limit.moved_at = now
+                elif limit.exempt:
+                    limit.exempt.discard(operation)
+                if result.status < ERROR_STATUS_MIN:
+                    limit.record_latency(operation, now)
+            elif result.status < ERROR_STATUS_MIN:
+                self._sample(lane, operation, now)
+
+    def advance(self, now: float, wall_ms: int) -> None:
+        """Start the requests that have room, and refuse those that have waited for too long."""
+        is_sweep_due = now >= self._swept_at + TICK_S
+        if is_sweep_due:
+            self._swept_at = now
+        probe_number = wall_ms // _PROBE_EVERY_MS
+        is_probe_due, self._probe_number = probe_number == self._probe_number + 1, probe_number
+        for limit in list(self._limits):
+            if not limit.probe_rounds and limit.late_s < _NEVER:
+                if _BASE_TIMES * limit.lane.base_s > max(limit.late_s, _TARGET_S) and not limit.is_shedding:
+                    self._open(limit, now)
+                    continue
+                limit.late_s = _NEVER
+            if is_probe_due and not limit.probe_rounds:
+                limit.probe_rounds, limit.round_began_at = _PROBE_ROUNDS, now
+            if now > limit.moved_at + _STUCK_S + limit.lane.target_s(_NEVER):
+                limit.in_flight, limit.moved_at = set(), now
+            limit.end_interval(now)
+            self._take_turns(limit, now)
+            if limit.queues:
+                limit.waited_at = now
+                if is_sweep_due:
+                    self._sweep(limit, now)
+            elif now > limit.waited_at + _CALM_S:
+                self._open(limit, now)
+
+    def take_started(self) -> list[Operation]:
+        """Return the requests that must start now, in this order."""
+        started, self._started = self._started, []
+        return started
+
+    def take_refused(self) -> Answers:
+        """Return the requests that will never start, with their results."""
+        refused, self._refused = self._refused, []
+        return refused
+
+    def use_map(self, cluster_map: ClusterMap, now: float) -> None:
+        """Take a new map. If keys change lanes, all waiting requests start, so that none is overtaken (A2)."""
+        placement = Placement(cluster_map)
+        if _layout_of(placement) != _layout_of(self._placement):
+            for limit in list(self._limits):
+                self._open(limit, now)
+            self._lanes = {}
+        self._placement = placement
+
+    def refuse_all(self, result: Result, now: float) -> None:
+        """Answer all waiting requests with a definite error."""
+        for limit in self._limits:
+            for queue in limit.queues.values():
+                for waiting in queue.requests:
+                    self._leave(queue, waiting, now)
+                    self._refused.append((waiting.operation, result))
+            limit.queues.clear()
+
+    def idle_s(self, key: bytes, now: float) -> float | None:
+        """Return the time since a queue that the key's writes or transactions wait in last moved, if there is one."""
+        if not self.waiting or (lanes := self._lanes.get(self._placement.replicas(key).old)) is None:
+            return None
+        limits = [lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit]
+        times = [limit.served_at for limit in limits if limit is not None and limit.queues]
+        return now - max(times) if times else None
+
+    def longest_wait_s(self, now: float) -> float:
+        """Return for how long the oldest waiting request has waited."""
+        oldest = [queue.requests[0].since for limit in self._limits for queue in limit.queues.values()]
+        return now - min(oldest) if oldest else 0.0
+
+    def _lane_of(self, operation: Operation) -> _Lane:
+        nodes, kind = self._placement.replicas(operation.key).old, operation.kind
+        if (lanes := self._lanes.get(nodes)) is None:
+            lanes = self._lanes[nodes] = [_Lane() for _ in range(_TRANSACTIONS + 1)]
+        if kind == GET:
+            return lanes[_SCANS if isinstance(operation, ScanOperation) else _READS]
+        return lanes[_TRANSACTIONS if kind == TRANSACTION else _WRITES]
+
+    def _sample(self, lane: _Lane, operation: Operation, now: float) -> None:
+        latency_s = now - operation.started_at
+        if latency_s < lane.base_s:
+            lane.base_s = latency_s if lane.base_s == _NEVER else max(latency_s, _BASE_DECAY * lane.base_s)
+        if latency_s <= lane.target_s(operation.deadline - operation.started_at):
+            lane.late_since = _NEVER
+        elif lane.late_since == _NEVER:
+            lane.late_since = now
+        elif now >= lane.late_since + _LATE_S:
+            lane.limit = limit = _Limit(lane, latency_s, now)
+            self._limits.append(limit)
+            self.is_limiting = True
+
+    def _open(self, limit: _Limit, now: float) -> None:
+        limit.probe_rounds, limit.window = 0, _NEVER
+        self._take_turns(limit, now)
+        limit.lane.limit, limit.lane.late_since = None, _NEVER
+        self._limits.remove(limit)
+        self.is_limiting = bool(self._limits)
+
+    def _enter(self, operation: Operation, connection: object, size: int, is_exempt: bool, now: float) -> None:
+        limit = self._lane_of(operation).limit
+        if limit is None:
+            self._start(operation, now)
+            return
+        limit.arrived += 1
+        queue = limit.queues.get(connection)
+        if is_exempt and len(limit.exempt) < _EXEMPT_MAX:
+            if queue is not None and operation.key in queue.keys:
+                self._start_earlier(limit, connection, operation.key, now)
+            limit.exempt.add(operation)
+            self._start(operation, now)
+        elif limit.has_room and not limit.queues:
+            limit.in_flight.add(operation)
+            self._start(operation, now)
+        elif queue is not None and self._is_full():
+            self._refuse(limit, operation)
+        else:
+            if queue is None:
+                queue = limit.queues[connection] = _Queue()
+            queue.requests.append(_Waiting(operation, size, now))
+            queue.keys[operation.key] = queue.keys.get(operation.key, 0) + 1
+            self.waiting += 1
+            self._waiting_bytes += size
+
+    def _is_full(self) -> bool:
+        """Whether only a connection's first request may still wait, so that the others cannot shut it out (A4)."""
+        return self.waiting >= self._capacity.operations or self._waiting_bytes >= self._capacity.operation_bytes
+
+    def _start_earlier(self, limit: _Limit, connection: object, key: bytes, now: float) -> None:
+        """Start a connection's waiting requests on a key, which an exempt one must not overtake (A2)."""
+        queue = limit.queues[connection]
+        for waiting in queue.requests:
+            if waiting.operation.key == key:
+                self._end_wait(limit, queue, waiting, now)
+        queue.requests = deque([waiting for waiting in queue.requests if waiting.operation.key != key])
+        if not queue.requests:
+            del limit.queues[connection]
+
+    def _take_turns(self, limit: _Limit, now: float) -> None:
+        queues = limit.queues
+        while queues and limit.has_room:
+            connection, queue = next(iter(queues.items()))
+            self._end_wait(limit, queue, queue.requests.popleft(), now)
+            if queue.requests:
+                queues.move_to_end(connection)
+            else:
+                del queues[connection]
+
+    def _sweep(self, limit: _Limit, now: float) -> None:
+        """Refuse the requests that have waited for too long. Timeouts differ, so they may be anywhere in a queue."""
+        for connection, queue in list(limit.queues.items()):
+            kept: deque[_Waiting] = deque()
+            for waiting in queue.requests:
+                if limit.may_start(waiting, now):
+                    kept.append(waiting)
+                else:
+                    self._end_wait(limit, queue, waiting, now)
+            queue.requests = kept
+            if not kept:
+                del limit.queues[connection]
+
+    def _end_wait(self, limit: _Limit, queue: _Queue, waiting: _Waiting, now: float) -> None:
+        """Start or refuse a request that the caller removes from its queue."""
+        self._leave(queue, waiting, now)
+        if limit.may_start(waiting, now):
+            limit.in_flight.add(waiting.operation)
+            self._start(waiting.operation, now)
+        else:
+            self._refuse(limit, waiting.operation)
+
+    def _leave(self, queue: _Queue, waiting: _Waiting, now: float) -> None:
+        key = waiting.operation.key
+        if (count := queue.keys.pop(key)) > 1:
+            queue.keys[key] = count - 1
+        self.waiting -= 1
+        self._waiting_bytes -= waiting.size
+        self.waited_s += now - waiting.since
+
+    def _start(self, operation: Operation, now: float) -> None:
+        operation.started_at = now
+        self._started.append(operation)
+
+    def _refuse(self, limit: _Limit, operation: Operation) -> None:
+        assert operation.started_at == _NEVER, "(A1)"
+        limit.refused += 1
+        self.refusals += 1
+        self._refused.append((operation, REFUSED))
+
+
+def _layout_of(placement: Placement) -> list[tuple[int, Nodes]]:
+    return [(each.start, each.old) for each in placement.map.in_force().ranges]
