@@ -5,23 +5,24 @@ through writes whose callers have left, and every outcome is unknown. So the exc
 still definite. This module does no I/O and reads no clock.
 
 Requests are divided into *lanes* by replica set and by class: writes, reads, scans and transactions. A slow disk thus
-delays no reads, and a lost shard no other shard. A lane has a *target* latency, which is a few times its latency
+delays no reads, and a lost shard no other shard. A lane has a *target* latency, which is at least twice its latency
 without load, the *base*. It is in one of these states:
 
     State       Begins when                                      Requests in flight   A request waits at most
     Open        Nothing has waited for a second                  Any number           -
-    Limited     Even the fastest results miss the target         A window             Until it could barely finish
+    Limited     No result has met the target for that long       A window             Until it could barely finish
     Shedding    The queue has kept growing for a second          The same             A twentieth of its timeout
 
-An open lane only samples a few latencies in each batch of results. As in CoDel, the evidence of a queue is that *no*
-result is prompt: a contended key delays only some. A stall gives no evidence, because it has no results.
+An open lane looks only at one request of each batch, and at a few results. As in CoDel, the evidence of a queue is
+that *no* result is prompt: a contended key delays only some.
 
-The window follows the latency, as in TCP Vegas. A burst waits, and drains at the full capacity. Only arrivals that
-keep exceeding the capacity start shedding, which keeps the queue short enough to vanish when they end.
+The window follows the latency, as in TCP Vegas. A burst, or the backlog of a stall, waits and then drains at the full
+capacity. Only arrivals that keep exceeding the results start shedding, which keeps the queue short enough to vanish
+when they end.
 
 Latency also rises if a disk or a link has become slower, and a small window would then only cost throughput. So a
 limited lane *probes* its base, as BBR does: it runs two rounds with the smallest window, of which the first empties the
-replicas' queues. If the second is still slow, load was not the cause, and the lane opens with a higher target.
+replicas' queues. It then starts with the window that its earlier throughput needs at the new latency.
 
 The rules, which docs/internals/overload.md lists with their tests:
 
@@ -60,6 +61,9 @@ REFUSED: Final = Result(
     b"more requests arrive than the cluster can serve; nothing was changed, send fewer or try again later",
     errors.BEYOND_CAPACITY,
 )
+_STALLED: Final = Result(
+    errors.Unavailable.status, b"no earlier request has completed while this one waited; nothing was changed, try again", 0
+)
 TICK_S: Final = 0.05
 """While requests wait, the driver must call `advance` at least this often."""
 
@@ -69,18 +73,18 @@ _READS: Final = 1
 _SCANS: Final = 2
 _TRANSACTIONS: Final = 3
 
-_TARGET_S: Final = 0.25
+_TARGET_S: Final = 0.1
 """The usual target. It is far above a healthy cluster's latency, and leaves room for large batches."""
 _TARGET_SHARE: Final = 0.25
 """A request with a short timeout has this share of it as its target, so that it still ends in time."""
-_BASE_TIMES: Final = 3.0
-"""The target is at least this multiple of the base, since a write may take three round trips where another took one."""
+_BASE_TIMES: Final = 2.0
+"""The target is at least this multiple of the base, so that one batch can gather while another is in flight."""
 _BASE_DECAY: Final = 0.9
 """A faster sample lowers the base by no more than this factor, so that one lucky request does not define it."""
 _SAMPLES: Final = 4
 """The results of one batch that an open lane looks at."""
-_LATE_S: Final = 0.1
-"""A lane is limited once all samples have missed the target for this long. After a stall, they do so only briefly."""
+_RATE_S: Final = 0.5
+"""The period over which an open lane measures its throughput."""
 _WINDOW_MIN: Final = 8
 _PROBE_ROUNDS: Final = 2
 _PROBE_EVERY_MS: Final = 8000
@@ -96,6 +100,8 @@ _GROWING_INTERVALS: Final = 4
 """Shedding begins when the queue has grown in this many intervals more than not. A burst arrives in fewer."""
 _GROWTH: Final = 1.1
 """A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
+_OPENING: Final = 1.25
+"""While the window grows by this factor in an interval, the capacity has not been reached, whatever the queue does."""
 _SHEDDING_SHARE: Final = 0.05
 """The share of its timeout for which a request may wait while the lane sheds."""
 _SPARE_SHARE: Final = 0.1
@@ -137,8 +143,12 @@ class _Lane:
 
     def __init__(self) -> None:
         self.base_s = _NEVER
-        self.late_since = _NEVER
-        """While open: since when all samples have missed the target."""
+        self.watched: Operation | None = None
+        """While open: a request that has started since the last prompt result."""
+        self.rate = 0.0
+        """The results per second in the last whole period while open."""
+        self.results = 0
+        self.counted_since = 0.0
         self.limit: _Limit | None = None
         """None while open."""
 
@@ -146,11 +156,27 @@ class _Lane:
         """Return the latency that a request with this timeout should not exceed."""
         return max(min(_TARGET_S, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
 
+    def record_sample(self, operation: Operation, results: int, now: float) -> None:
+        """While open, learn from one result, which stands for this many."""
+        latency_s = now - operation.started_at
+        if latency_s < self.base_s:
+            self.base_s = latency_s if self.base_s == _NEVER else max(latency_s, _BASE_DECAY * self.base_s)
+        watched = self.watched
+        if watched is not None and (watched.done or latency_s <= self.target_for(operation)):
+            self.watched = None
+        self.results += results
+        if now >= self.counted_since + _RATE_S:
+            self.rate, self.results, self.counted_since = self.results / (now - self.counted_since), 0, now
+
+    def target_for(self, operation: Operation) -> float:
+        """Return the target of a request that has started."""
+        return self.target_s(operation.deadline - operation.started_at)
+
 
 class _Limit:
     """The state of a lane that is not open."""
 
-    def __init__(self, lane: _Lane, late_s: float, now: float) -> None:
+    def __init__(self, lane: _Lane, now: float) -> None:
         self.lane = lane
         self.window = float(_WINDOW_MIN)
         self.in_flight: set[Operation] = set()
@@ -160,18 +186,18 @@ class _Limit:
         """By connection, in the order of their turns. None is empty."""
         self.waited_at = now
         """When a request was last seen waiting."""
-        self.served_at = now
+        self.served_at = -_NEVER
         """When a request last had a result other than an error."""
         self.moved_at = now
         """When a place in the window last became free."""
-        self.late_s = late_s
-        """Until the first probe has ended: the latency that has caused the limit. Then infinity."""
         self.probe_rounds = _PROBE_ROUNDS
         """The rounds that the current probe still needs, or 0."""
         self.round_began_at = now
         self.is_shedding = False
         self.growing_intervals = 0
         self.interval_began_at = now
+        self.interval_window = self.window
+        """The window when the current interval began."""
         self.arrived = self.served = self.refused = 0
         """The counts of the current interval."""
 
@@ -196,22 +222,32 @@ class _Limit:
             if operation.started_at >= self.round_began_at:
                 self.probe_rounds, self.round_began_at = self.probe_rounds - 1, now
                 if not self.probe_rounds:
-                    self.lane.base_s = latency_s
+                    self._end_probe(operation, latency_s)
         else:
-            # Over one round, these steps move the window halfway to the size at which the latency meets the target.
-            target_s = self.lane.target_s(operation.deadline - operation.started_at)
-            step = 1.0 if 3 * latency_s <= target_s else (target_s / latency_s - 1) / 2
-            if step < 0 or self.queues:
-                self.window = max(self.window + step, _WINDOW_MIN)
+            # Over one round, these steps take the window to the size at which the latency meets the target, but at
+            # most double it. It shrinks only halfway, since the results of one round do not show the last change yet.
+            target_s = self.lane.target_for(operation)
+            step = 1.0 if 2 * latency_s <= target_s else target_s / latency_s - 1
+            if step < 0:
+                self.window = max(self.window + step / 2, _WINDOW_MIN)
+            elif self.queues:
+                self.window += step
+
+    def _end_probe(self, operation: Operation, latency_s: float) -> None:
+        lane = self.lane
+        lane.base_s = latency_s
+        self.window, lane.rate = max(self.window, lane.rate * lane.target_for(operation)), 0.0
 
     def end_interval(self, now: float) -> None:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
         if now < self.interval_began_at + _INTERVAL_S or not self.served:
             return
-        is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
-        count = self.growing_intervals = min(max(self.growing_intervals + 2 * is_growing - 1, 0), _GROWING_INTERVALS)
-        self.is_shedding = count == _GROWING_INTERVALS or (self.is_shedding and count > 0)
-        self.interval_began_at = now
+        if self.refused or not (self.probe_rounds or self.window > _OPENING * self.interval_window):
+            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
+            count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
+            self.growing_intervals = count
+            self.is_shedding = count == _GROWING_INTERVALS or (self.is_shedding and count > 0)
+        self.interval_began_at, self.interval_window = now, self.window
         self.arrived = self.served = self.refused = 0
 
 
@@ -245,6 +281,8 @@ class Gate:
         if not self.is_limiting:
             for operation in operations:
                 operation.started_at = now
+            if operations:
+                self._watch(operations[0], now)
             return operations
         for each in operations:
             self._enter(each, connection, value_bytes(each.argument, each.condition), ends_other_work(each), now)
@@ -254,6 +292,7 @@ class Gate:
         """Return whether a transaction starts at once. Otherwise its operation leaves later."""
         if not self.is_limiting:
             operation.started_at = now
+            self._watch(operation, now)
             return True
         self._enter(operation, connection, size, ends_hold, now)
         return False
@@ -275,7 +314,7 @@ class Gate:
                 if result.status < ERROR_STATUS_MIN:
                     limit.record_latency(operation, now)
             elif result.status < ERROR_STATUS_MIN:
-                self._sample(lane, operation, now)
+                lane.record_sample(operation, min(step, index + 1), now)
 
     def advance(self, now: float, wall_ms: int) -> None:
         """Start the requests that have room, and refuse those that have waited for too long."""
@@ -285,11 +324,6 @@ class Gate:
         probe_number = wall_ms // _PROBE_EVERY_MS
         is_probe_due, self._probe_number = probe_number == self._probe_number + 1, probe_number
         for limit in list(self._limits):
-            if not limit.probe_rounds and limit.late_s < _NEVER:
-                if _BASE_TIMES * limit.lane.base_s > max(limit.late_s, _TARGET_S) and not limit.is_shedding:
-                    self._open(limit, now)
-                    continue
-                limit.late_s = _NEVER
             if is_probe_due and not limit.probe_rounds:
                 limit.probe_rounds, limit.round_began_at = _PROBE_ROUNDS, now
             if now > limit.moved_at + _STUCK_S + limit.lane.target_s(_NEVER):
@@ -337,7 +371,7 @@ class Gate:
             return None
         limits = [lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit]
         times = [limit.served_at for limit in limits if limit is not None and limit.queues]
-        return now - max(times) if times else None
+        return now - max(times) if times and max(times) > -_NEVER else None
 
     def longest_wait_s(self, now: float) -> float:
         """Return for how long the oldest waiting request has waited."""
@@ -352,23 +386,22 @@ class Gate:
             return lanes[_SCANS if isinstance(operation, ScanOperation) else _READS]
         return lanes[_TRANSACTIONS if kind == TRANSACTION else _WRITES]
 
-    def _sample(self, lane: _Lane, operation: Operation, now: float) -> None:
-        latency_s = now - operation.started_at
-        if latency_s < lane.base_s:
-            lane.base_s = latency_s if lane.base_s == _NEVER else max(latency_s, _BASE_DECAY * lane.base_s)
-        if latency_s <= lane.target_s(operation.deadline - operation.started_at):
-            lane.late_since = _NEVER
-        elif lane.late_since == _NEVER:
-            lane.late_since = now
-        elif now >= lane.late_since + _LATE_S:
-            lane.limit = limit = _Limit(lane, latency_s, now)
+    def _watch(self, operation: Operation, now: float) -> None:
+        """Take a request that starts in an open lane, and limit the lane if an earlier one is overdue."""
+        lane = self._lane_of(operation)
+        watched = lane.watched
+        if watched is None or watched.done:
+            lane.watched = operation
+        elif now > watched.started_at + lane.target_for(watched):
+            lane.watched = None
+            lane.limit = limit = _Limit(lane, now)
             self._limits.append(limit)
             self.is_limiting = True
 
     def _open(self, limit: _Limit, now: float) -> None:
         limit.probe_rounds, limit.window = 0, _NEVER
         self._take_turns(limit, now)
-        limit.lane.limit, limit.lane.late_since = None, _NEVER
+        limit.lane.limit = None
         self._limits.remove(limit)
         self.is_limiting = bool(self._limits)
 
@@ -376,6 +409,7 @@ class Gate:
         limit = self._lane_of(operation).limit
         if limit is None:
             self._start(operation, now)
+            self._watch(operation, now)
             return
         limit.arrived += 1
         queue = limit.queues.get(connection)
@@ -440,8 +474,10 @@ class Gate:
         if limit.may_start(waiting, now):
             limit.in_flight.add(waiting.operation)
             self._start(waiting.operation, now)
-        else:
+        elif limit.is_shedding or limit.served_at > waiting.since:
             self._refuse(limit, waiting.operation)
+        else:
+            self._refused.append((waiting.operation, _STALLED))
 
     def _leave(self, queue: _Queue, waiting: _Waiting, now: float) -> None:
         key = waiting.operation.key

@@ -34,7 +34,7 @@ class Admission:
         """The same for a page of a scan."""
         if self.gate.admit((operation,), connection, self._context.now()):
             self._driver.scan(operation)
-        else:
+        if self.gate.is_limiting:
             self._advance()
 
     def begin(self, transaction: Transaction, connection: object) -> None:
@@ -44,6 +44,7 @@ class Admission:
             self._driver.begin(transaction)
         else:
             self._transactions[operation] = transaction
+        if self.gate.is_limiting:
             self._advance()
 
     def record_results(self, answers: Answers) -> None:
