@@ -136,6 +136,10 @@ class _Queue:
         self.requests: deque[_Waiting] = deque()
         self.keys: dict[bytes, int] = {}
         """The number of requests on each key."""
+        self.deadline = 0.0
+        """The latest deadline so far."""
+        self.is_ordered = True
+        """Whether the deadlines ascend, to within a tick. Only requests at the front can then have waited too long."""
 
 
 class _Lane:
@@ -186,6 +190,8 @@ class _Limit:
         """By connection, in the order of their turns. None is empty."""
         self.waited_at = now
         """When a request was last seen waiting."""
+        self.searched_at = now
+        """When the queues whose deadlines are not ordered were last searched."""
         self.served_at = -_NEVER
         """When a request last had a result other than an error."""
         self.moved_at = now
@@ -200,6 +206,8 @@ class _Limit:
         """The window when the current interval began."""
         self.arrived = self.served = self.refused = 0
         """The counts of the current interval."""
+        self.served_per_s = 0.0
+        """The throughput in the last interval."""
 
     @property
     def has_room(self) -> bool:
@@ -213,6 +221,10 @@ class _Limit:
             spare_s = max(_SPARE_SHARE * timeout_s, 2 * self.lane.target_s(timeout_s))
             patience_s = max(patience_s, timeout_s - spare_s)
         return not now - waiting.since > patience_s
+
+    def is_hopeless(self, queue: _Queue, timeout_s: float) -> bool:
+        """Whether a new request would be shed before it reached the front of this queue. It is cheaper to say so now."""
+        return self.is_shedding and len(queue.requests) > self.served_per_s * _SHEDDING_SHARE * timeout_s + self.window
 
     def record_latency(self, operation: Operation, now: float) -> None:
         """Advance the probe, or adapt the window."""
@@ -247,6 +259,7 @@ class _Limit:
             count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
             self.growing_intervals = count
             self.is_shedding = count == _GROWING_INTERVALS or (self.is_shedding and count > 0)
+        self.served_per_s = self.served / (now - self.interval_began_at)
         self.interval_began_at, self.interval_window = now, self.window
         self.arrived = self.served = self.refused = 0
 
@@ -421,11 +434,15 @@ class Gate:
         elif limit.has_room and not limit.queues:
             limit.in_flight.add(operation)
             self._start(operation, now)
-        elif queue is not None and self._is_full():
+        elif queue is not None and (limit.is_hopeless(queue, operation.deadline - now) or self._is_full()):
             self._refuse(limit, operation)
         else:
             if queue is None:
                 queue = limit.queues[connection] = _Queue()
+            if operation.deadline > queue.deadline:
+                queue.deadline = operation.deadline
+            elif operation.deadline < queue.deadline - TICK_S:
+                queue.is_ordered = False
             queue.requests.append(_Waiting(operation, size, now))
             queue.keys[operation.key] = queue.keys.get(operation.key, 0) + 1
             self.waiting += 1
@@ -438,10 +455,7 @@ class Gate:
     def _start_earlier(self, limit: _Limit, connection: object, key: bytes, now: float) -> None:
         """Start a connection's waiting requests on a key, which an exempt one must not overtake (A2)."""
         queue = limit.queues[connection]
-        for waiting in queue.requests:
-            if waiting.operation.key == key:
-                self._end_wait(limit, queue, waiting, now)
-        queue.requests = deque([waiting for waiting in queue.requests if waiting.operation.key != key])
+        self._end_waits(limit, queue, [each for each in queue.requests if each.operation.key == key], now)
         if not queue.requests:
             del limit.queues[connection]
 
@@ -456,17 +470,23 @@ class Gate:
                 del queues[connection]
 
     def _sweep(self, limit: _Limit, now: float) -> None:
-        """Refuse the requests that have waited for too long. Timeouts differ, so they may be anywhere in a queue."""
+        """Refuse the requests that have waited for too long. A whole queue is searched only rarely."""
+        if is_search_due := now >= limit.searched_at + _INTERVAL_S:
+            limit.searched_at = now
         for connection, queue in list(limit.queues.items()):
-            kept: deque[_Waiting] = deque()
-            for waiting in queue.requests:
-                if limit.may_start(waiting, now):
-                    kept.append(waiting)
-                else:
-                    self._end_wait(limit, queue, waiting, now)
-            queue.requests = kept
-            if not kept:
+            while queue.requests and not limit.may_start(queue.requests[0], now):
+                self._end_wait(limit, queue, queue.requests.popleft(), now)
+            if is_search_due and not queue.is_ordered:
+                self._end_waits(limit, queue, [each for each in queue.requests if not limit.may_start(each, now)], now)
+            if not queue.requests:
                 del limit.queues[connection]
+
+    def _end_waits(self, limit: _Limit, queue: _Queue, chosen: list[_Waiting], now: float) -> None:
+        """Take requests out of the middle of a queue, and start or refuse them."""
+        for waiting in chosen:
+            self._end_wait(limit, queue, waiting, now)
+        if ended := set(chosen):
+            queue.requests = deque([waiting for waiting in queue.requests if waiting not in ended])
 
     def _end_wait(self, limit: _Limit, queue: _Queue, waiting: _Waiting, now: float) -> None:
         """Start or refuse a request that the caller removes from its queue."""
