@@ -79,6 +79,8 @@ _TARGET_SHARE: Final = 0.25
 """A request with a short timeout has this share of it as its target, so that it still ends in time."""
 _BASE_TIMES: Final = 2.0
 """The target is at least this multiple of the base, so that one batch can gather while another is in flight."""
+_FIRST_BASE_S: Final = 0.25
+"""The base of a new lane. It allows for distant replicas. Samples lower the base, and only a probe raises it."""
 _BASE_DECAY: Final = 0.9
 """A faster sample lowers the base by no more than this factor, so that one lucky request does not define it."""
 _SAMPLES: Final = 4
@@ -146,7 +148,7 @@ class _Lane:
     """The requests of one class on one replica set."""
 
     def __init__(self) -> None:
-        self.base_s = _NEVER
+        self.base_s = _FIRST_BASE_S
         self.watched: Operation | None = None
         """While open: a request that has started since the last prompt result."""
         self.rate = 0.0
@@ -164,7 +166,7 @@ class _Lane:
         """While open, learn from one result, which stands for this many."""
         latency_s = now - operation.started_at
         if latency_s < self.base_s:
-            self.base_s = latency_s if self.base_s == _NEVER else max(latency_s, _BASE_DECAY * self.base_s)
+            self.base_s = max(latency_s, _BASE_DECAY * self.base_s)
         watched = self.watched
         if watched is not None and (watched.done or latency_s <= self.target_for(operation)):
             self.watched = None
@@ -254,7 +256,7 @@ class _Limit:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
         if now < self.interval_began_at + _INTERVAL_S or not self.served:
             return
-        if self.refused or not (self.probe_rounds or self.window > _OPENING * self.interval_window):
+        if self.refused or self.window <= _OPENING * self.interval_window:
             is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
             count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
             self.growing_intervals = count
