@@ -101,6 +101,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'More than 1% of the requests to {{ $labels.instance }} fail.'
+      - alert: PaxoskvOverloaded
+        expr: group by (job, cluster, member) (paxoskv_finding{kind="node-overloaded"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.member }} refuses requests, because more arrive than the cluster can serve.'
       - alert: PaxoskvMoveStalled
         expr: paxoskv_move_progress_ratio < 1 and changes(paxoskv_move_progress_ratio[10m]) == 0
         for: 10m

@@ -10,7 +10,7 @@ without load, the *base*. It is in one of these states:
 
     State       Begins when                                      Requests in flight   A request waits at most
     Open        Nothing has waited for a second                  Any number           -
-    Limited     No result has met the target for that long       A window             Until it could barely finish
+    Limited     No result meets the target, or a burst has none  A window             Until it could barely finish
     Shedding    The queue has kept growing for a second          The same             A twentieth of its timeout
 
 An open lane looks only at one request of each batch, and at a few results. As in CoDel, the evidence of a queue is
@@ -62,7 +62,9 @@ REFUSED: Final = Result(
     errors.BEYOND_CAPACITY,
 )
 _STALLED: Final = Result(
-    errors.Unavailable.status, b"no earlier request has completed while this one waited; nothing was changed, try again", 0
+    errors.Unavailable.status,
+    b"no earlier request has completed while this one waited; nothing was changed, try again",
+    0,
 )
 TICK_S: Final = 0.05
 """While requests wait, the driver must call `advance` at least this often."""
@@ -88,6 +90,9 @@ _SAMPLES: Final = 4
 _RATE_S: Final = 0.5
 """The period over which an open lane measures its throughput."""
 _WINDOW_MIN: Final = 8
+_BURST: Final = 512
+"""An open lane starts this many requests without a result, or as many as it has lately served within its target. A
+node that suddenly gets another one's clients would otherwise start their whole backlog before any of it is overdue."""
 _PROBE_ROUNDS: Final = 2
 _PROBE_EVERY_MS: Final = 8000
 """Limited lanes probe again at multiples of this in cluster time. If they did not do so together, each would take the
@@ -151,6 +156,8 @@ class _Lane:
         self.base_s = _FIRST_BASE_S
         self.watched: Operation | None = None
         """While open: a request that has started since the last prompt result."""
+        self.unanswered = 0
+        """The requests that have started since `watched`."""
         self.rate = 0.0
         """The results per second in the last whole period while open."""
         self.results = 0
@@ -198,7 +205,7 @@ class _Limit:
         """When a request last had a result other than an error."""
         self.moved_at = now
         """When a place in the window last became free."""
-        self.probe_rounds = _PROBE_ROUNDS
+        self.probe_rounds = 0
         """The rounds that the current probe still needs, or 0."""
         self.round_began_at = now
         self.is_shedding = False
@@ -244,8 +251,14 @@ class _Limit:
             step = 1.0 if 2 * latency_s <= target_s else target_s / latency_s - 1
             if step < 0:
                 self.window = max(self.window + step / 2, _WINDOW_MIN)
+                if self.window == _WINDOW_MIN:
+                    self.begin_probe(now)  # The window is not the cause.
             elif self.queues:
                 self.window += step
+
+    def begin_probe(self, now: float) -> None:
+        """Use the smallest window until the base is known."""
+        self.probe_rounds, self.round_began_at = _PROBE_ROUNDS, now
 
     def _end_probe(self, operation: Operation, latency_s: float) -> None:
         lane = self.lane
@@ -297,17 +310,19 @@ class Gate:
             for operation in operations:
                 operation.started_at = now
             if operations:
-                self._watch(operations[0], now)
+                self._watch(operations[0], len(operations), now)
             return operations
         for each in operations:
             self._enter(each, connection, value_bytes(each.argument, each.condition), ends_other_work(each), now)
         return ()
 
-    def admit_transaction(self, operation: Operation, connection: object, size: int, ends_hold: bool, now: float) -> bool:
+    def admit_transaction(
+        self, operation: Operation, connection: object, size: int, ends_hold: bool, now: float
+    ) -> bool:
         """Return whether a transaction starts at once. Otherwise its operation leaves later."""
         if not self.is_limiting:
             operation.started_at = now
-            self._watch(operation, now)
+            self._watch(operation, 1, now)
             return True
         self._enter(operation, connection, size, ends_hold, now)
         return False
@@ -340,7 +355,7 @@ class Gate:
         is_probe_due, self._probe_number = probe_number == self._probe_number + 1, probe_number
         for limit in list(self._limits):
             if is_probe_due and not limit.probe_rounds:
-                limit.probe_rounds, limit.round_began_at = _PROBE_ROUNDS, now
+                limit.begin_probe(now)
             if now > limit.moved_at + _STUCK_S + limit.lane.target_s(_NEVER):
                 limit.in_flight, limit.moved_at = set(), now
             limit.end_interval(now)
@@ -401,17 +416,25 @@ class Gate:
             return lanes[_SCANS if isinstance(operation, ScanOperation) else _READS]
         return lanes[_TRANSACTIONS if kind == TRANSACTION else _WRITES]
 
-    def _watch(self, operation: Operation, now: float) -> None:
-        """Take a request that starts in an open lane, and limit the lane if an earlier one is overdue."""
+    def _watch(self, operation: Operation, count: int, now: float) -> None:
+        """Take the first of `count` requests that start in an open lane, and limit the lane if results are overdue."""
         lane = self._lane_of(operation)
         watched = lane.watched
         if watched is None or watched.done:
-            lane.watched = operation
-        elif now > watched.started_at + lane.target_for(watched):
-            lane.watched = None
-            lane.limit = limit = _Limit(lane, now)
-            self._limits.append(limit)
-            self.is_limiting = True
+            lane.watched, lane.unanswered = operation, count
+            return
+        lane.unanswered += count
+        target_s = lane.target_for(watched)
+        if now > watched.started_at + target_s:
+            self._limit(lane, now).begin_probe(now)
+        elif lane.unanswered > max(_BURST, lane.rate * target_s):
+            self._limit(lane, now).window = max(float(_BURST), lane.rate * target_s)
+
+    def _limit(self, lane: _Lane, now: float) -> _Limit:
+        limit = _Limit(lane, now)
+        lane.watched, lane.limit, self.is_limiting = None, limit, True
+        self._limits.append(limit)
+        return limit
 
     def _open(self, limit: _Limit, now: float) -> None:
         limit.probe_rounds, limit.window = 0, _NEVER
@@ -424,7 +447,7 @@ class Gate:
         limit = self._lane_of(operation).limit
         if limit is None:
             self._start(operation, now)
-            self._watch(operation, now)
+            self._watch(operation, 1, now)
             return
         limit.arrived += 1
         queue = limit.queues.get(connection)

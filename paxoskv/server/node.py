@@ -84,7 +84,15 @@ class Node:
         self.restore = RestoreState(context, self.dispatcher)
         self.exposure = Exposure(context, self.dispatcher.access)
         self.monitor = Monitor(
-            context, storage, self.driver, self.peers, self.restore, self.cluster, self.clients, self.exposure
+            context,
+            storage,
+            self.driver,
+            self.peers,
+            self.restore,
+            self.cluster,
+            self.clients,
+            self.exposure,
+            self.dispatcher.admission,
         )
         MemberCalls(context, storage, self.cluster, self.members, self.dispatcher.execute).register(
             self.dispatcher.calls

@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 
 STOPPING: Final = -1
 """The stop ticket of a node that has begun to stop. It comes before all others."""
+REFUSALS_WINDOW_S: Final = 10
 
 
 class Condition(Struct):
@@ -52,6 +53,9 @@ class Condition(Struct):
     clients: int | None = None
     clients_max: int | None = None
     """Its open client connections, and their limit."""
+    recent_refusals: int = 0
+    recent_wait_ms: int = 0
+    """In the last REFUSALS_WINDOW_S: the requests that `core.gate` has refused, and the longest wait seen there."""
     waits_to_stop: bool = False
     """It has been told to stop, and serves until that is safe."""
     awaited_founders: tuple[int, ...] | None = None

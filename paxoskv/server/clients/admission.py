@@ -1,6 +1,7 @@
 """Drives the gate (`core.gate`): passes on the requests that it lets start, and delivers its refusals."""
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 
 from paxoskv.core.gate import TICK_S, Answers, Gate
@@ -10,6 +11,7 @@ from paxoskv.frontends.refusals import STOPPING
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.transactions.transaction import Transaction
+from paxoskv.wire.vitals import REFUSALS_WINDOW_S
 
 
 class Admission:
@@ -23,6 +25,8 @@ class Admission:
         self._transactions: dict[Operation, Transaction] = {}
         """The transactions that are in the gate, by their operation."""
         self._timer: asyncio.TimerHandle | None = None
+        self._samples: deque[tuple[float, int, float]] = deque([(context.now(), 0, 0.0)])
+        """The time, the refusals so far and the longest wait at that time."""
 
     def submit(self, operations: Sequence[Operation], connection: object) -> None:
         """Start operations on single keys, now or later, or refuse them."""
@@ -57,6 +61,15 @@ class Admission:
         """Take the node's new cluster map."""
         self.gate.use_map(self._context.cluster_map, self._context.now())
         self._advance()
+
+    def sample(self) -> None:
+        """Update the node's vitals. The monitor calls this periodically."""
+        now, samples, vitals = self._context.now(), self._samples, self._context.vitals
+        samples.append((now, self.gate.refusals, self.gate.longest_wait_s(now)))
+        while samples[1][0] < now - REFUSALS_WINDOW_S:
+            samples.popleft()
+        vitals.recent_refusals = self.gate.refusals - samples[0][1]
+        vitals.recent_wait_ms = round(1000 * max([wait_s for _, _, wait_s in samples]))
 
     def status(self) -> dict[str, float]:
         """Return JSON-compatible counters and gauges."""

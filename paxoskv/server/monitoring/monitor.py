@@ -12,6 +12,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.auth.exposure import Exposure
+from paxoskv.server.clients.admission import Admission
 from paxoskv.server.clients.port import Clients
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -56,6 +57,7 @@ class Monitor:
         cluster: ClusterState,
         clients: Clients,
         exposure: Exposure,
+        admission: Admission,
     ) -> None:
         self._context = context
         self._log = context.log
@@ -66,6 +68,7 @@ class Monitor:
         self._cluster = cluster
         self._clients = clients
         self._exposure = exposure
+        self._admission = admission
         self._placement = Placement(context.cluster_map)
         self._cpu_samples: deque[tuple[float, float]] = deque(maxlen=int(CPU_WINDOW_S / _INTERVAL_S) + 1)
         """Monotonic time and CPU time."""
@@ -101,6 +104,7 @@ class Monitor:
             if self._differences is not None:
                 self._differences.check()
             self._sample_cpu()
+            self._admission.sample()
             self._update_vitals()
             self._warn_of_expiry()
             self._driver.checkpointer.start_if_needed()

@@ -3,6 +3,7 @@
     simulation            the phases of a run
     scenario, seeds       the parameters drawn from a seed, and overrides of them
     faults, commands      the nemesis and the operator
+    spikes                load beyond the capacity, and the check that the cluster recovers from it
     clients, borrower     the workload of the native client, and its stand-in for a blocking caller
     redis_client, lockers, leases, watchers, expiry, pipelines, transactions/
                           the other workloads, each with its own checks

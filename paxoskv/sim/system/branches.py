@@ -12,6 +12,7 @@ from paxoskv.sim.system.scenario import (
     FAULTS,
     GATEWAY_FAULTS,
     ROUTING_COMMANDS,
+    SPIKE,
     SUBTLE_FAULTS,
     TRIALS,
 )
@@ -66,7 +67,7 @@ _BOTH_MODES: Final = (
     *PIPELINE_BRANCHES,
     *TRIAL_BRANCHES,
     *TRANSACTION_BRANCHES,
-    *[f"fault {kind}" for kind in (*FAULTS, *SUBTLE_FAULTS, *COMMANDS, *ROUTING_COMMANDS, "ambush")],
+    *[f"fault {kind}" for kind in (*FAULTS, *SUBTLE_FAULTS, *COMMANDS, *ROUTING_COMMANDS, SPIKE, "ambush")],
     # Storage and memory.
     "checkpoint",
     "evictions",
@@ -100,6 +101,7 @@ _BOTH_MODES: Final = (
     "error outcome-unknown",
     "error overloaded",
     "error unavailable",
+    "spike refused",
     "scan completed",
     "scan cut short",
     "key expired",

@@ -16,6 +16,7 @@ from paxoskv.sim.system.gateways import GatewayServer
 from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
 from paxoskv.sim.system.nodes import INJECTED_FAILURE, Cluster, Server
+from paxoskv.sim.system.spikes import Spikes
 
 # Node log events after which a fault is targeted, because random faults rarely hit the steps that follow.
 _AMBUSHED_EVENTS: Final = ("admitted", "cluster map", "joined", "removed", "stopping", "cluster state stored")
@@ -36,6 +37,7 @@ class Nemesis:
     """Has a method for each kind of fault. The fault ends after `seconds`, or when the call is cancelled."""
 
     def __init__(self, cluster: Cluster, gateways: Sequence[GatewayServer] = ()) -> None:
+        self.spikes = Spikes(cluster)
         self._cluster = cluster
         self._gateways = gateways
         self._world = cluster.world
@@ -101,6 +103,10 @@ class Nemesis:
             if gateway.loop is not None:
                 gateway.loop.pause(0)
             gateway.start()
+
+    async def spike(self, rng: random.Random, seconds: float) -> None:
+        """Offer more writes than the cluster can serve."""
+        await self.spikes.strike(seconds)
 
     # Processes.
 

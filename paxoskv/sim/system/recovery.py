@@ -25,6 +25,7 @@ from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.pipelines import Pipelines
+from paxoskv.sim.system.spikes import Spikes
 from paxoskv.sim.system.transactions import fencing
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
@@ -207,6 +208,11 @@ class Recovery:
         """Check the keys of leases, before and after the holder's exit. Raises Stalled."""
         is_reachable = bool(set(self._cluster.first_endpoints).intersection(self._cluster.endpoints()))
         await leases.check(self._repeat, is_reachable)
+
+    async def check_spikes(self, spikes: Spikes) -> None:
+        """Check that service is normal soon after one more spike, and the outcomes of all. Raises Stalled."""
+        await self._repeat("a spike", spikes.check_recovery)
+        await self._repeat("listing the keys of the spikes", spikes.check_outcomes)
 
     def _is_time_known(self) -> bool:
         return all([server.node and server.node.context.clocks.knows_time() for server in self._cluster.surviving()])

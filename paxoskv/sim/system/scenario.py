@@ -60,6 +60,8 @@ COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-c
 GATEWAY_FAULTS: Final = ("kill-gateway", "restart-gateway", "pause-gateway", "isolate-gateway", "wrong-gateway-clock")
 # One of these lasts for a whole run with pipeliners, so that one command's round trip can outlast several of another's.
 DELAY_FAULTS: Final = ("uneven-links", "slow-coordinators")
+SPIKE: Final = "spike"
+"""The fault of `spikes.Spikes`."""
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
@@ -298,6 +300,14 @@ def add_pipeliners(scenario: Scenario) -> Scenario:
         added.append(Fault(rng.choice(DELAY_FAULTS), 0.0, duration_s, rng.getrandbits(32)))
     faults = tuple(sorted([*scenario.faults, *added], key=lambda fault: fault.start_s))
     return replace(scenario, faults=faults, pipeliners=rng.choice((2, 3, 3, 4)))
+
+
+def add_spike(scenario: Scenario) -> Scenario:
+    """Add a spike of load. Its values need the ordinary limits, or a node would never catch up on them."""
+    rng, duration_s = random.Random(f"{scenario.seed} spike"), scenario.duration_s
+    spike = Fault(SPIKE, duration_s * rng.random() / 2, duration_s, rng.getrandbits(32))
+    faults = tuple(sorted([*scenario.faults, spike], key=lambda fault: fault.start_s))
+    return replace(scenario, faults=faults, **ROOMY)
 
 
 def only_transactions(scenario: Scenario) -> Scenario:

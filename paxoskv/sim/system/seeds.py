@@ -16,6 +16,7 @@ from paxoskv.sim.system.scenario import (
     Scenario,
     add_gateways,
     add_pipeliners,
+    add_spike,
     add_transactions,
     draw,
     economize,
@@ -35,6 +36,7 @@ _GATEWAYS_SHARE: Final = 0.25
 _PIPELINERS_SHARE: Final = 0.15
 """Of the seeds without gateways. All others have pipeliners."""
 _SHORT_ACCEPTS_SHARE: Final = 0.3
+_SPIKES_SHARE: Final = 0.03
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
 _LOAD_TRIALS_SHARE: Final = 0.01
@@ -82,6 +84,9 @@ class SystemSimulations:
             scenario = add_pipeliners(add_gateways(scenario))
         elif is_ordinary and random.Random(f"{seed} has pipeliners").random() < _PIPELINERS_SHARE:
             scenario = add_pipeliners(scenario)
+        may_spike = is_ordinary and scenario.nodes >= TRIAL_NODES_MIN
+        if may_spike and random.Random(f"{seed} has a spike").random() < _SPIKES_SHARE:
+            scenario = add_spike(scenario)
         if is_ordinary and random.Random(f"{seed} has short accepts").random() < _SHORT_ACCEPTS_SHARE:
             # The workloads' values are far below the usual size limit.
             scenario = replace(scenario, capacity=replace(scenario.capacity, short_accept_bytes=1))

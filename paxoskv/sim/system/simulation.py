@@ -25,7 +25,7 @@ from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.pipelines import Pipelines, PipeliningClient
 from paxoskv.sim.system.recovery import Recovery, Stalled
-from paxoskv.sim.system.scenario import COMMANDS, GATEWAY_FAULTS, ROUTING_COMMANDS, Fault, Scenario
+from paxoskv.sim.system.scenario import COMMANDS, GATEWAY_FAULTS, ROUTING_COMMANDS, SPIKE, Fault, Scenario
 from paxoskv.sim.system.transactions import fencing
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.redis import RedisTransactions
@@ -153,6 +153,8 @@ class _Simulation:
         for quitter, loop in self._quitters.items():
             if loop.is_alive:
                 await recovery.check_quitter(quitter)
+        if world.marks[f"fault {SPIKE}"]:
+            await recovery.check_spikes(self._nemesis.spikes)
 
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario

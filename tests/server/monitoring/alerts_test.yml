@@ -251,6 +251,16 @@ tests:
             exp_annotations: {summary: 'Node 2 uses at least 90% of its client connections.'}
   - interval: 1m
     input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="node-overloaded",severity="warning",member="2"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="node-overloaded",severity="warning",member="2"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvOverloaded
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, member: "2", severity: warning}
+            exp_annotations: {summary: 'Node 2 refuses requests, because more arrive than the cluster can serve.'}
+  - interval: 1m
+    input_series:
       - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
       - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
     alert_rule_test:

@@ -276,6 +276,7 @@ FAULTS = {
     "RequestsFailing": lambda minutes: {
         "changes": {'requests_total{operation="put",result="unavailable"}': counter(minutes, 100)}
     },
+    "Overloaded": gauge(finding("node-overloaded", 1), 1),
     "MoveStalled": gauge("move_progress_ratio", 0.5),
     "ClockWrong": gauge("clock_offset_seconds", 9),
     "TimeUnknown": gauge("time_known", 0),

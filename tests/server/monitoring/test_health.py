@@ -238,6 +238,7 @@ def test_a_link_that_loses_large_packets_keeps_its_quorum_but_adds_no_margin():
         ({"lagging_followers": [2]}, "node-lagging", 2, "degraded"),
         ({"lacks_keys": True}, "node-syncing", 3, "degraded"),
         ({"clients": 90, "clients_max": 100}, "connections-high", 3, "healthy"),
+        ({"recent_refusals": 7, "recent_wait_ms": 250}, "node-overloaded", 3, "healthy"),
         ({"last_node_id": 253}, "node-ids-low", None, "healthy"),
         ({"release": "9.0"}, "mixed-releases", None, "healthy"),
         ({"restore_unfinished": True}, "restore-unfinished", None, "degraded"),
