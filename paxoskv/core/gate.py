@@ -169,11 +169,15 @@ class _Lane:
         """Return the latency that a request with this timeout should not exceed."""
         return max(min(_TARGET_S, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
 
+    def lower_base(self, latency_s: float) -> None:
+        """Follow a latency that is below the base."""
+        if latency_s < self.base_s:
+            self.base_s = max(latency_s, _BASE_DECAY * self.base_s)
+
     def record_sample(self, operation: Operation, results: int, now: float) -> None:
         """While open, learn from one result, which stands for this many."""
         latency_s = now - operation.started_at
-        if latency_s < self.base_s:
-            self.base_s = max(latency_s, _BASE_DECAY * self.base_s)
+        self.lower_base(latency_s)
         watched = self.watched
         if watched is not None and (watched.done or latency_s <= self.target_for(operation)):
             self.watched = None
@@ -236,34 +240,33 @@ class _Limit:
         return self.is_shedding and len(queue.requests) > self.served_per_s * _SHEDDING_SHARE * timeout_s + self.window
 
     def record_latency(self, operation: Operation, now: float) -> None:
-        """Advance the probe, or adapt the window."""
-        latency_s = now - operation.started_at
+        """Adapt the window, and advance the probe."""
+        latency_s, target_s = now - operation.started_at, self.lane.target_for(operation)
         self.served, self.served_at = self.served + 1, now
+        # Over one round, these steps take the window to the size at which the latency meets the target, but at most
+        # double it. A small excess counts half, since the results of one round do not show the last change yet.
+        if latency_s > target_s:
+            step = 1 - target_s / latency_s
+            self.window = max(self.window - max(step / 2, 2 * step - 1), _WINDOW_MIN)
+        elif self.queues and not self.probe_rounds:
+            self.window += 1.0 if 2 * latency_s <= target_s else target_s / latency_s - 1
         if self.probe_rounds:
             if operation.started_at >= self.round_began_at:
                 self.probe_rounds, self.round_began_at = self.probe_rounds - 1, now
                 if not self.probe_rounds:
-                    self._end_probe(operation, latency_s)
+                    self._end_probe(latency_s)
+        elif latency_s > target_s and self.window == _WINDOW_MIN:
+            self.begin_probe(now)  # The window is not the cause.
         else:
-            # Over one round, these steps take the window to the size at which the latency meets the target, but at
-            # most double it. It shrinks only halfway, since the results of one round do not show the last change yet.
-            target_s = self.lane.target_for(operation)
-            step = 1.0 if 2 * latency_s <= target_s else target_s / latency_s - 1
-            if step < 0:
-                self.window = max(self.window + step / 2, _WINDOW_MIN)
-                if self.window == _WINDOW_MIN:
-                    self.begin_probe(now)  # The window is not the cause.
-            elif self.queues:
-                self.window += step
+            self.lane.lower_base(latency_s)
 
     def begin_probe(self, now: float) -> None:
         """Use the smallest window until the base is known."""
         self.probe_rounds, self.round_began_at = _PROBE_ROUNDS, now
 
-    def _end_probe(self, operation: Operation, latency_s: float) -> None:
+    def _end_probe(self, latency_s: float) -> None:
         lane = self.lane
-        lane.base_s = latency_s
-        self.window, lane.rate = max(self.window, lane.rate * lane.target_for(operation)), 0.0
+        self.window, lane.base_s, lane.rate = max(self.window, lane.rate * latency_s), latency_s, 0.0
 
     def end_interval(self, now: float) -> None:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""

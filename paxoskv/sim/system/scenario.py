@@ -62,6 +62,8 @@ GATEWAY_FAULTS: Final = ("kill-gateway", "restart-gateway", "pause-gateway", "is
 DELAY_FAULTS: Final = ("uneven-links", "slow-coordinators")
 SPIKE: Final = "spike"
 """The fault of `spikes.Spikes`."""
+SPIKE_WINDOW_BYTES: Final = 32 * 1024
+"""Socket buffers shrink with the nodes' speed. A single read would otherwise occupy a node for seconds."""
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
@@ -307,7 +309,7 @@ def add_spike(scenario: Scenario) -> Scenario:
     rng, duration_s = random.Random(f"{scenario.seed} spike"), scenario.duration_s
     spike = Fault(SPIKE, duration_s * rng.random() / 2, duration_s, rng.getrandbits(32))
     faults = tuple(sorted([*scenario.faults, spike], key=lambda fault: fault.start_s))
-    return replace(scenario, faults=faults, **ROOMY)
+    return replace(scenario, faults=faults, **ROOMY | {"window_bytes": SPIKE_WINDOW_BYTES})
 
 
 def only_transactions(scenario: Scenario) -> Scenario:

@@ -21,6 +21,8 @@ _OVERHEAD_BYTES: Final = 150
 _PREFIX: Final = b"spike/"
 _SPIKE_TIMES: Final = 3.0
 _SPIKE_S_MAX: Final = 3.0
+_CATCH_UP_S: Final = 5.0
+"""Replicas get this long at full speed for what they have missed in earlier faults."""
 _NORMAL_SHARE: Final = 0.3
 _NORMAL_LATENCY_S: Final = 0.5
 
@@ -86,6 +88,7 @@ class Spikes:
 
     async def check_recovery(self, kv: Client) -> None:
         """Overload a cluster that has no other fault, and check that it serves a light load soon afterwards."""
+        await asyncio.sleep(_CATCH_UP_S)
         with limited_capacity(self._cluster):
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._offer(kv, _SPIKE_TIMES - _NORMAL_SHARE, _SPIKE_S_MAX))
