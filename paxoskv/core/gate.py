@@ -84,7 +84,7 @@ _BASE_TIMES: Final = 2.0
 _FIRST_BASE_S: Final = 0.25
 """The base of a new lane. It allows for distant replicas. Samples lower the base, and only a probe raises it."""
 _BASE_DECAY: Final = 0.9
-"""A faster sample lowers the base by no more than this factor, so that one lucky request does not define it."""
+"""In a limited lane, a faster result lowers the base by at most this factor, so that one lucky request does not."""
 _SAMPLES: Final = 4
 """The results of one batch that an open lane looks at."""
 _RATE_S: Final = 0.5
@@ -169,15 +169,10 @@ class _Lane:
         """Return the latency that a request with this timeout should not exceed."""
         return max(min(_TARGET_S, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
 
-    def lower_base(self, latency_s: float) -> None:
-        """Follow a latency that is below the base."""
-        if latency_s < self.base_s:
-            self.base_s = max(latency_s, _BASE_DECAY * self.base_s)
-
     def record_sample(self, operation: Operation, results: int, now: float) -> None:
         """While open, learn from one result, which stands for this many."""
         latency_s = now - operation.started_at
-        self.lower_base(latency_s)
+        self.base_s = min(self.base_s, latency_s)
         watched = self.watched
         if watched is not None and (watched.done or latency_s <= self.target_for(operation)):
             self.watched = None
@@ -257,8 +252,8 @@ class _Limit:
                     self._end_probe(latency_s)
         elif latency_s > target_s and self.window == _WINDOW_MIN:
             self.begin_probe(now)  # The window is not the cause.
-        else:
-            self.lane.lower_base(latency_s)
+        elif latency_s < self.lane.base_s:
+            self.lane.base_s = max(latency_s, _BASE_DECAY * self.lane.base_s)
 
     def begin_probe(self, now: float) -> None:
         """Use the smallest window until the base is known."""

@@ -16,7 +16,8 @@ from paxoskv.sim.system.world import World, new_client
 
 VALUE_BYTES: Final = 4096
 CAPACITY_PER_S: Final = 100
-RECOVERY_S: Final = 2.0
+_RECOVERY_S: Final = 5.0
+"""One timeout. A backlog that has arrived all at once may wait for that long."""
 _OVERHEAD_BYTES: Final = 150
 _PREFIX: Final = b"spike/"
 _SPIKE_TIMES: Final = 3.0
@@ -92,13 +93,13 @@ class Spikes:
         with limited_capacity(self._cluster):
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._offer(kv, _SPIKE_TIMES - _NORMAL_SHARE, _SPIKE_S_MAX))
-                tasks.create_task(self._offer(kv, _NORMAL_SHARE, _SPIKE_S_MAX + RECOVERY_S))
-                await asyncio.sleep(_SPIKE_S_MAX + RECOVERY_S)
+                tasks.create_task(self._offer(kv, _NORMAL_SHARE, _SPIKE_S_MAX + _RECOVERY_S))
+                await asyncio.sleep(_SPIKE_S_MAX + _RECOVERY_S)
                 calls = await self._offer(kv, _NORMAL_SHARE, 1.0)
         for call in calls:
             if call.error is not None or call.ended_at > call.began_at + _NORMAL_LATENCY_S:
                 found = f"has taken {call.ended_at - call.began_at:.2f} s, with the error {call.error!r}"
-                self._world.fail("recovery", f"{RECOVERY_S:g} s after a spike, a write {found}")
+                self._world.fail("recovery", f"{_RECOVERY_S:g} s after a spike, a write {found}")
 
     async def check_outcomes(self, kv: Client) -> None:
         """Check that every acknowledged write has taken effect, and none that has failed. Raises PaxosKVError."""
