@@ -60,7 +60,7 @@ def _throttled(system: System) -> Iterator[None]:
 
 
 def _run_spike(name: str, size: int, quick: bool) -> dict[str, float]:
-    calm_s, spike_s, after_s = (2.0, 3.0, 4.0) if quick else (4.0, 12.0, 8.0)
+    calm_s, spike_s, after_s = (2.0, 3.0, 4.0) if quick else (4.0, 20.0, 8.0)
     load = replace(_LOAD, value_size=size)
     with running(SYSTEMS[name]()) as system, contextlib.ExitStack() as stack:
         system.drive(replace(load, seconds=0.1, fill=True))

@@ -21,8 +21,8 @@ capacity. Only arrivals that keep exceeding the results start shedding, which ke
 when they end.
 
 Latency also rises if a disk or a link has become slower, and a small window would then only cost throughput. So a
-limited lane *probes* its base, as BBR does: it runs two rounds with the smallest window, of which the first empties the
-replicas' queues. It then starts with the window that its earlier throughput needs at the new latency.
+limited lane *probes* its base, as BBR does: it runs two rounds with a quarter of the window, of which the first empties
+the replicas' queues. It then goes on with at least the window that its earlier throughput needs at the new latency.
 
 The rules, which docs/internals/overload.md lists with their tests:
 
@@ -41,16 +41,7 @@ from paxoskv.core.cluster.layout import Nodes
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import (
-    DELETE,
-    ERROR_STATUS_MIN,
-    EXPIRE,
-    GET,
-    RENEW,
-    TRANSACTION,
-    Operation,
-    value_bytes,
-)
+from paxoskv.core.operations import ERROR_STATUS_MIN, GET, TRANSACTION, Operation, ends_other_work, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 
@@ -75,8 +66,9 @@ _READS: Final = 1
 _SCANS: Final = 2
 _TRANSACTIONS: Final = 3
 
-_TARGET_S: Final = 0.1
-"""The usual target. It is far above a healthy cluster's latency, and leaves room for large batches."""
+_TARGET_S: Final = 0.25
+"""The usual target. It is far above a healthy cluster's latency, and leaves room for large batches. Under a CPU
+quota, which stops a node for most of every 100 ms, it spans more than two periods."""
 _TARGET_SHARE: Final = 0.25
 """A request with a short timeout has this share of it as its target, so that it still ends in time."""
 _BASE_TIMES: Final = 2.0
@@ -89,11 +81,13 @@ _SAMPLES: Final = 4
 """The results of one batch that an open lane looks at."""
 _RATE_S: Final = 0.5
 """The period over which an open lane measures its throughput."""
-_WINDOW_MIN: Final = 8
-_BURST: Final = 512
+_WINDOW_MIN: Final = 8.0
+_BURST: Final = 512.0
 """An open lane starts this many requests without a result, or as many as it has lately served within its target. A
 node that suddenly gets another one's clients would otherwise start their whole backlog before any of it is overdue."""
 _PROBE_ROUNDS: Final = 2
+_PROBE_SHARE: Final = 0.25
+"""A probe uses this share of the window. If the window has caused the latency, twice the result is still lower."""
 _PROBE_EVERY_MS: Final = 8000
 """Limited lanes probe again at multiples of this in cluster time. If they did not do so together, each would take the
 queues of the others for its base, and raise its target."""
@@ -116,15 +110,6 @@ _SPARE_SHARE: Final = 0.1
 end in doubt."""
 _EXEMPT_MAX: Final = 1024
 """The exempt requests that a lane may have in flight. Further ones wait, so that they cannot cause an overload."""
-
-
-def ends_other_work(operation: Operation) -> bool:
-    """Whether an operation has the form in which locks and leases are renewed or released (A3)."""
-    kind, condition = operation.kind, operation.condition
-    if kind in (EXPIRE, RENEW):
-        return True
-    names_holder = type(condition) is bytes or (type(condition) is int and condition > 0)
-    return names_holder and (kind == DELETE or (operation.expiry or 0) > 0)
 
 
 class _Waiting:
@@ -188,9 +173,9 @@ class _Lane:
 class _Limit:
     """The state of a lane that is not open."""
 
-    def __init__(self, lane: _Lane, now: float) -> None:
+    def __init__(self, lane: _Lane, window: float, now: float) -> None:
         self.lane = lane
-        self.window = float(_WINDOW_MIN)
+        self.window = window
         self.in_flight: set[Operation] = set()
         self.exempt: set[Operation] = set()
         """The requests in flight that take no place in the window."""
@@ -219,7 +204,9 @@ class _Limit:
 
     @property
     def has_room(self) -> bool:
-        return len(self.in_flight) < (_WINDOW_MIN if self.probe_rounds else self.window)
+        return len(self.in_flight) < (
+            max(self.window * _PROBE_SHARE, _WINDOW_MIN) if self.probe_rounds else self.window
+        )
 
     def may_start(self, waiting: _Waiting, now: float) -> bool:
         """Whether a request has not waited for too long."""
@@ -256,7 +243,7 @@ class _Limit:
             self.lane.base_s = max(latency_s, _BASE_DECAY * self.lane.base_s)
 
     def begin_probe(self, now: float) -> None:
-        """Use the smallest window until the base is known."""
+        """Use a part of the window until the base is known."""
         self.probe_rounds, self.round_began_at = _PROBE_ROUNDS, now
 
     def _end_probe(self, latency_s: float) -> None:
@@ -311,7 +298,8 @@ class Gate:
                 self._watch(operations[0], len(operations), now)
             return operations
         for each in operations:
-            self._enter(each, connection, value_bytes(each.argument, each.condition), ends_other_work(each), now)
+            is_exempt = ends_other_work(each.kind, each.condition, (each.expiry or 0) > 0)
+            self._enter(each, connection, value_bytes(each.argument, each.condition), is_exempt, now)
         return ()
 
     def admit_transaction(
@@ -423,13 +411,14 @@ class Gate:
             return
         lane.unanswered += count
         target_s = lane.target_for(watched)
+        served = lane.rate * target_s
         if now > watched.started_at + target_s:
-            self._limit(lane, now).begin_probe(now)
-        elif lane.unanswered > max(_BURST, lane.rate * target_s):
-            self._limit(lane, now).window = max(float(_BURST), lane.rate * target_s)
+            self._limit(lane, max(served, _WINDOW_MIN), now).begin_probe(now)
+        elif lane.unanswered > max(served, _BURST):
+            self._limit(lane, max(served, _BURST), now)
 
-    def _limit(self, lane: _Lane, now: float) -> _Limit:
-        limit = _Limit(lane, now)
+    def _limit(self, lane: _Lane, window: float, now: float) -> _Limit:
+        limit = _Limit(lane, window, now)
         lane.watched, lane.limit, self.is_limiting = None, limit, True
         self._limits.append(limit)
         return limit

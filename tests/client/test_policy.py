@@ -201,3 +201,12 @@ def test_clients_that_leave_during_one_stall_make_their_first_trials_together():
     early, late = Node(), Node()
     early.now, late.now = 0.05, 0.15
     assert abs(next(early.trial_times(Probation(), 1)) - next(late.trial_times(Probation(), 1))) < 0.005
+
+
+def test_refused_calls_are_rarely_repeated():
+    hedging, repeats = policy.Hedging(), 0
+    for step in range(1000):  # For ten seconds, every call is refused.
+        hedging.record_refusal(step / 100)
+        repeats += hedging.take_token(step / 100)
+    assert 2 <= repeats <= 5
+    assert hedging.take_token(12.0)

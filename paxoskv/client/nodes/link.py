@@ -17,6 +17,7 @@ from paxoskv.client.nodes.connection import CallsUnsupported, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.health import CheckedHealth
 from paxoskv.client.nodes.identity import ClusterPin
+from paxoskv.client.nodes.throttle import Throttle
 from paxoskv.client.policy import CHECK_S, Health, State
 from paxoskv.core.address import Address
 from paxoskv.core.errors import (
@@ -108,6 +109,8 @@ class Link:
         """Whether this address has ever served the pinned cluster."""
         self._pin = pin
         self.health = CheckedHealth(group, self.wake_all, self._on_stalled)
+        self.throttles = Throttle(), Throttle()
+        """By `is_read`."""
         self._group = group
         self._hooks = hooks
         self._task: asyncio.Task[None] | None = None

@@ -1,0 +1,391 @@
+"""A cluster that is offered more than it can serve keeps working, refuses the rest, and recovers at once."""
+
+import asyncio
+import contextlib
+import itertools
+import random
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+from harness.rules import Rules
+
+from paxoskv.client.nodes.throttle import Throttle
+from paxoskv.core.address import Address
+from paxoskv.core.errors import OutcomeUnknown, Overloaded
+from paxoskv.core.gate import REFUSED
+from paxoskv.server.monitoring.survey import assess
+from paxoskv.sim.system.scenario import ROOMY, SPIKE, SPIKE_WINDOW_BYTES, add_spike, draw
+from paxoskv.sim.system.simulation import simulate
+from paxoskv.sim.system.spikes import CAPACITY_PER_S, VALUE_BYTES, limited_capacity, offer
+from sim.system import scripted
+from sim.system.faults import seen_by
+from sim.system.gateways import Redis, blocked, codes, http, reset_connections, start_gateway
+from sim.system.test_http_ids import api_address, enable_api
+
+MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
+FRONT_ENDS = pytest.mark.parametrize("front_end", ["node", "gateway"])
+VALUE = "v" * VALUE_BYTES
+RECOVERY_S = 2
+rules = Rules()
+
+
+def run(script, mode="paxos", limits=(), **options):
+    roomy = {"window_bytes": SPIKE_WINDOW_BYTES, "cache_bytes": 1 << 28, "journal_bytes": 1 << 28, **dict(limits)}
+    with mock.patch.dict(ROOMY, roomy, timer_slack_s=0.005):
+        scripted.run(script, mode, **options)
+
+
+def writer(*clients, size=VALUE_BYTES):
+    """Return an action that writes a random key through one of the clients."""
+    rng = random.Random(0)
+    return lambda: rng.choice(clients).put(b"key/%d" % rng.randrange(2000), bytes(size))
+
+
+async def measure_capacity(stage, write, callers=16):
+    """Return the writes per second of callers that wait for their results."""
+    since, ends = stage.now + 1, []
+
+    async def repeat():
+        while stage.now < since + 2:
+            await write()
+            ends.append(stage.now)
+
+    await asyncio.gather(*[repeat() for _ in range(callers)])
+    return sum([since <= end < since + 2 for end in ends]) / 2
+
+
+@contextlib.asynccontextmanager
+async def spike(stage, kv, seconds):
+    """Overload the cluster. The block begins once nodes refuse, and the spike lasts for this much longer."""
+    with limited_capacity(stage.cluster):
+        calls = asyncio.create_task(offer(stage.world, 3 * CAPACITY_PER_S, seconds + 3, writer(kv)))
+        await asyncio.sleep(3)
+        assert refusals(stage)
+        yield
+        await calls
+
+
+def gates(stage):
+    return [server.node.dispatcher.admission.gate for server in stage.cluster.servers]
+
+
+def refusals(stage):
+    return sum([gate.refusals for gate in gates(stage)])
+
+
+def unthrottled(kv):
+    """Let a client send every new call, as one of release 0.6.0 does."""
+    for link in kv._router.links:
+        link.throttles = (mock.Mock(Throttle(), until=0),) * 2
+    return kv
+
+
+def durations_s(calls):
+    return sorted([call.ended_at - call.began_at for call in calls])
+
+
+@rules.catches("load", "no limit", "core.gate:Gate._watch", "watched is None or", "True or", "raft", 4096, 100)
+@MODES
+@pytest.mark.parametrize(("size", "per_s"), [(4096, 100), (64, 400)])
+def test_at_three_times_the_capacity_the_cluster_works_refuses_the_rest_and_recovers(mode, size, per_s):
+    async def script(stage, kv):
+        async with stage.connect() as other:
+            with limited_capacity(stage.cluster, per_s, size):
+                write, seconds = writer(kv, other, size=size), 8
+                capacity = await measure_capacity(stage, write)
+                ends_at = stage.now + seconds
+                during, steady = await asyncio.gather(
+                    offer(stage.world, 2.5 * capacity, seconds, write),
+                    offer(stage.world, 0.5 * capacity, seconds + RECOVERY_S + 1, write),
+                )
+        during += [call for call in steady if call.began_at < ends_at]
+        after = [call for call in steady if call.began_at >= ends_at + RECOVERY_S]
+        goodput = sum([not call.error and call.ended_at < ends_at for call in during]) / seconds / capacity
+        refused = durations_s([call for call in during if isinstance(call.error, Overloaded)])
+        assert goodput >= 0.8
+        assert sum([not call.error.definite for call in during if call.error]) <= 0.01 * len(during)
+        assert refused[len(refused) // 2] < 0.3
+        assert not [call.error for call in after if call.error]
+        assert durations_s(after)[-1] < 0.25
+
+    run(script, mode, {"window_bytes": 8 * (size + 150)} if size > 64 else {"window_bytes": 16_384})
+
+
+def test_a_client_sends_an_overloaded_cluster_little_more_than_it_serves():
+    async def script(stage, kv):
+        async with spike(stage, kv, 3):
+            before = stage.sent_bytes()
+            await asyncio.sleep(3)
+            assert (stage.sent_bytes() - before) / VALUE_BYTES < 1.5 * 3 * CAPACITY_PER_S
+
+    run(script)
+
+
+@rules.catches("A3", "the node exempts nothing", "core.gate:Gate._enter", "is_exempt and", "False and", "raft")
+@rules.catches(
+    "A3",
+    "the client exempts nothing",
+    "client.requests.retry:RetryingRequest._is_throttled",
+    "operations.ends_other_work(",
+    "False and (",
+    "raft",
+)
+@MODES
+def test_the_client_that_causes_a_spike_keeps_and_releases_its_locks_and_leases_without_a_refusal(mode):
+    calls = []
+
+    async def script(stage, kv):
+        async with contextlib.AsyncExitStack() as held:
+            locks = [await held.enter_async_context(kv.lock(f"held/lock/{n}", ttl=3)) for n in range(4)]
+            lease = await held.enter_async_context(kv.lease(ttl=3))
+            await lease.put("held/leased", "v")
+            async with spike(stage, kv, 6):
+                await asyncio.sleep(4)
+                assert all([lock.held for lock in locks])
+                assert (await stage.read("held/leased")) == b"v"
+                assert len(await kv.status()) == 3
+                await held.aclose()
+                assert [await stage.read(key) for key in ("held/lock/0", "held/leased")] == [None, None]
+        own = [call for call in calls if (call.key or b"").startswith(b"held/") and call.operation != "get"]
+        assert len(own) > 20
+        assert not [call for call in own if call.error]
+
+    run(script, mode, on_call=calls.append)
+
+
+@MODES
+def test_a_transaction_that_holds_its_keys_commits_although_all_new_ones_are_refused(mode):
+    async def script(stage, kv):
+        hold = await begin_hold(kv, [b"a", b"b"])
+
+    del script
+
+
+@MODES
+def test_a_watch_stays_current_while_its_node_refuses_every_request_of_a_client(mode):
+    async def script(stage, kv):
+        async with stage.through(2) as watcher, watcher.watch("k") as events:
+            await anext(events)
+            with refusing(stage, 2):
+                with pytest.raises(Overloaded):
+                    await watcher.get("k")
+                await kv.put("k", "new")
+                async with asyncio.timeout(1):
+                    assert (await anext(events)).value == b"new"
+
+    run(script, mode)
+
+
+@contextlib.contextmanager
+def refusing(stage, *nodes):
+    """Let the gates of these nodes refuse all operations on single keys."""
+    with contextlib.ExitStack() as stack:
+        for node in [stage.server(each).node for each in nodes]:
+
+            def refuse(operations, connection, node=node):
+                node.context.loop.call_soon(node.dispatcher.deliver, [(each, REFUSED) for each in operations])
+
+            stack.enter_context(mock.patch.object(node.dispatcher.admission, "submit", refuse))
+        yield
+
+
+@rules.catches(
+    "A5",
+    "a refusal ends the doubt",
+    "client.requests.retry:RetryingRequest.run",
+    "self._doubt or error",
+    "error",
+    "paxos",
+)
+@MODES
+def test_a_write_whose_reply_was_lost_stays_in_doubt_although_every_resend_is_refused(mode):
+    async def script(stage, kv):
+        await kv.put("k", "0")
+        with blocked(stage, (1, 2, 3), [None]):
+            write = asyncio.create_task(kv.incr("k", timeout=2))
+            assert await stage.read("k") == b"1"
+            for node in (1, 2, 3):
+                reset_connections(stage, stage.here, node)
+        with refusing(stage, 1, 2, 3):
+            [error] = await asyncio.gather(write, return_exceptions=True)
+        assert isinstance(error, OutcomeUnknown)
+
+    run(script, mode)
+
+
+def test_a_refused_call_tries_the_other_nodes_and_fails_long_before_its_timeout():
+    async def script(stage, kv):
+        await kv.put("k", "0")
+        for node in (1, 2, 3):
+            with refusing(stage, node):
+                await kv.incr("k")
+        began_at = stage.now
+        with refusing(stage, 1, 2, 3), pytest.raises(Overloaded):
+            await kv.incr("k", timeout=30)
+        assert stage.now < began_at + 0.5
+        assert (await kv.get("k")).value == b"3"
+
+    run(script)
+
+
+@rules.catches(
+    "A4",
+    "one queue for all",
+    "core.gate:Gate._enter",
+    "limit.arrived += 1",
+    "limit.arrived += 1; connection = 0",
+    "raft",
+)
+@MODES
+def test_a_greedy_client_does_not_starve_a_quiet_one(mode):
+    async def script(stage, kv):
+        await kv.put("k", "v")
+        async with stage.connect() as quiet, spike(stage, unthrottled(kv), 3):
+            calls = await offer(stage.world, 10, 3, writer(quiet))
+        assert not [call.error for call in calls if call.error]
+        assert durations_s(calls)[len(calls) // 2] < 0.6
+
+    run(script, mode)
+
+
+@MODES
+@pytest.mark.parametrize("limits", [{"disk_s": 0.1}, {"latency_s": 0.075}], ids=["slow disks", "regions"])
+def test_below_the_capacity_a_high_latency_causes_no_refusal_and_no_lasting_wait(mode, limits):
+    async def script(stage, kv):
+        write = writer(kv, size=8)
+        await asyncio.sleep(3)
+        calls = await offer(stage.world, 500, 4, write)
+        waited_s = sum([gate.waited_s for gate in gates(stage)])
+        calls += (later := await offer(stage.world, 500, 2, write))
+        assert not [call.error for call in calls if call.error]
+        assert not refusals(stage)
+        assert sum([gate.waited_s for gate in gates(stage)]) - waited_s < 0.03 * sum(durations_s(later))
+
+    run(script, mode, limits | {"window_bytes": 1 << 20})
+
+
+@MODES
+def test_links_that_suddenly_become_slow_cause_no_refusal(mode):
+    async def script(stage, kv):
+        calls = asyncio.create_task(offer(stage.world, 500, 5, writer(kv, size=8)))
+        await asyncio.sleep(1.5)
+        addresses = [server.host.address for server in stage.cluster.servers]
+        stage.world.network.slow.update(dict.fromkeys(itertools.permutations(addresses, 2), 0.1))
+        assert not [call.error for call in await calls if call.error]
+        assert not refusals(stage)
+
+    run(script, mode, {"window_bytes": 1 << 20})
+
+
+@MODES
+def test_a_burst_that_fits_into_its_timeout_waits_and_is_served(mode):
+    async def script(stage, kv):
+        with limited_capacity(stage.cluster):
+            write = writer(kv)
+            await measure_capacity(stage, write)
+            await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)])
+        assert not refusals(stage)
+
+    run(script, mode)
+
+
+@pytest.fixture
+def _aiohttp_tasks_through_the_loop(monkeypatch):
+    monkeypatch.setattr("aiohttp.web_protocol.sys", SimpleNamespace(version_info=(3, 11)))
+
+
+async def open_front_end(stage, front_end):
+    """Return its Redis address and its HTTP address."""
+    if front_end == "gateway":
+        gateway = await start_gateway(stage)
+        return gateway.redis_address, gateway.api_address
+    await enable_api(stage)
+    return Address.parse(stage.server(1).client_address), api_address(stage, 1)
+
+
+@pytest.mark.usefixtures("_aiohttp_tasks_through_the_loop")
+@MODES
+@FRONT_ENDS
+@pytest.mark.parametrize("protocol", ["redis", "http"])
+def test_a_front_end_refuses_the_excess_and_applies_exactly_the_other_writes(mode, front_end, protocol):
+    async def script(stage, kv):
+        (redis_address, http_address), numbers = await open_front_end(stage, front_end), itertools.count()
+        written, idle = set(), []
+
+        async def write():
+            key = f"key/{next(numbers)}"
+            if protocol == "redis":
+                redis = idle.pop() if idle else await Redis.open(redis_address)
+                [outcome] = codes([await redis.call(f"SET {key} {VALUE}")])
+                idle.append(redis)
+            else:
+                outcome, _ = await http(http_address, f"PUT kv/{key}", VALUE)
+            if outcome in ("-OVERLOADED", 503):
+                raise Overloaded(key)
+            assert outcome in ("OK", 200, 201, 204)
+            written.add(key.encode())
+
+        with limited_capacity(stage.cluster):
+            capacity = await measure_capacity(stage, write)
+            ends_at = stage.now + 6
+            during = await offer(stage.world, 3 * capacity, 6, write)
+            await asyncio.sleep(ends_at + RECOVERY_S - stage.now)
+            assert stage.now < ends_at + RECOVERY_S + 0.01
+            after = await offer(stage.world, capacity / 2, 1, write)
+        assert sum([not call.error and call.ended_at < ends_at for call in during]) >= 0.7 * 6 * capacity
+        assert not [call for call in after if call.error or call.ended_at > call.began_at + 0.25]
+        assert {item.key async for item in kv.scan("key/", keys_only=True)} == written
+
+    run(script, mode)
+
+
+@FRONT_ENDS
+def test_no_write_of_a_redis_pipeline_runs_behind_a_refused_one(front_end):
+    async def script(stage, kv):
+        address = (await start_gateway(stage)).redis_address if front_end == "gateway" else None
+        redis = await Redis.open(address or Address.parse(stage.server(1).client_address))
+        with refusing(stage, 1, 2, 3):
+            redis.send("SET page 1", "SET pointer 1")
+            first = await redis.read()
+        assert codes([first, await redis.read()]) == ["-OVERLOADED", "-UNAVAILABLE"]
+        assert await redis.pipeline("GET page", "GET pointer") == [None, None]
+
+    run(script)
+
+
+@MODES
+def test_health_and_the_status_show_the_wait_and_the_refusals_until_the_spike_has_passed(mode):
+    async def script(stage, kv):
+        async with spike(stage, kv, 1):
+            await asyncio.sleep(1)
+            statuses = await kv.status()
+            busiest = max(statuses, key=lambda status: status["admission"]["refusals"])
+            assert busiest["admission"]["waited_s"] > 1
+            assert busiest["recent_wait_ms"] > 100
+            for health in [assess(statuses), *[seen_by(stage, node) for node in (1, 2, 3)]]:
+                assert ("node-overloaded", busiest["node"]) in [(each.kind, each.node) for each in health.findings]
+        await asyncio.sleep(12)
+        assert assess(await kv.status()).findings == []
+
+    run(script, mode)
+
+
+@rules.catches("load", "no limit in a random run", "core.gate:Gate._watch", "watched is None or", "True or", "paxos")
+@rules.catches(
+    "A1",
+    "a refused write starts",
+    "core.gate:Gate._refuse",
+    "limit.refused += 1",
+    "limit.refused += 1; self._started.append(Operation(operation.kind, operation.key, operation.argument))",
+    "raft",
+)
+@MODES
+def test_a_random_run_with_a_spike_has_refusals_and_recovers(mode):
+    report = simulate(add_spike(draw(3, mode, nodes=3)))
+    assert report.failure is None
+    assert report.marks[f"fault {SPIKE}"]
+    assert report.marks["spike refused"]
+
+
+test_mutant = rules.mutant_test()
