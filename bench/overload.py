@@ -1,9 +1,9 @@
 """What a spike to three times the capacity does to a cluster. Linux only.
 
-A load generator on the same machine cannot outrun healthy nodes, so all nodes run for 15 ms in every 100, as under a CPU
-quota. The capacity is the rate of 256 tasks that wait for their results. One client then writes at half of that rate,
-and a second one adds the spike. Goodput is the successes of both during the spike, as a share of the capacity. The
-recovery ends with the last call of the first client that fails, or takes twice as long as any before the spike.
+A load generator on the same machine cannot outrun healthy nodes, so all nodes run for 15 ms in every 100, as under a
+CPU quota. The capacity is the rate of 256 tasks that wait for their results. One client then writes at half of that
+rate, and a second one adds the spike. Goodput is the successes of both during the spike, as a share of the capacity.
+The recovery ends with the last call of the first client that fails, or takes twice as long as any before the spike.
 
 etcd's errors count as refusals if they say "too many requests", and as unknown outcomes otherwise. Calls that a load
 generator never sends, because it has too many in flight, count as neither.

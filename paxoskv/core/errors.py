@@ -118,7 +118,7 @@ class DecodeError(PaxosKVError, ValueError):
 
 
 BEYOND_CAPACITY: Final = 1
-"""The `version` of an `Overloaded` result that means the load as a whole, and not one limit. Clients should not insist."""
+"""The `version` of an `Overloaded` result that is due to the whole load, and not to one limit. Clients back off."""
 
 
 class Overloaded(PaxosKVError):

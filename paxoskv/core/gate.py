@@ -69,14 +69,17 @@ _TRANSACTIONS: Final = 3
 _TARGET_S: Final = 0.25
 """The usual target. It is far above a healthy cluster's latency, and leaves room for large batches. Under a CPU
 quota, which stops a node for most of every 100 ms, it spans more than two periods."""
+_OVERDUE_S: Final = 0.1
+"""An open lane usually becomes limited after this long without a prompt result. All that arrives until then starts."""
 _TARGET_SHARE: Final = 0.25
 """A request with a short timeout has this share of it as its target, so that it still ends in time."""
 _BASE_TIMES: Final = 2.0
 """The target is at least this multiple of the base, so that one batch can gather while another is in flight."""
 _FIRST_BASE_S: Final = 0.25
-"""The base of a new lane. It allows for distant replicas. Samples lower the base, and only a probe raises it."""
-_BASE_DECAY: Final = 0.9
-"""In a limited lane, a faster result lowers the base by at most this factor, so that one lucky request does not."""
+"""The base of a new lane. It allows for distant replicas. Only a probe takes the base above this, since an open lane
+would otherwise get used to a queue that grows slowly."""
+_BASE_PERIOD_S: Final = 2.0
+"""An open lane's base is its mean latency over about this long. The minimum would be far too low for an uneven disk."""
 _SAMPLES: Final = 4
 """The results of one batch that an open lane looks at."""
 _RATE_S: Final = 0.5
@@ -103,6 +106,8 @@ _GROWTH: Final = 1.1
 """A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
 _OPENING: Final = 1.25
 """While the window grows by this factor in an interval, the capacity has not been reached, whatever the queue does."""
+_SHEDDING_S: Final = 4.0
+"""Shedding lasts this long after a refusal. Refused clients send less for a while, which is not the end of the spike."""
 _SHEDDING_SHARE: Final = 0.05
 """The share of its timeout for which a request may wait while the lane sheds."""
 _SPARE_SHARE: Final = 0.1
@@ -139,6 +144,7 @@ class _Lane:
 
     def __init__(self) -> None:
         self.base_s = _FIRST_BASE_S
+        self.sampled_at = -_NEVER
         self.watched: Operation | None = None
         """While open: a request that has started since the last prompt result."""
         self.unanswered = 0
@@ -150,24 +156,25 @@ class _Lane:
         self.limit: _Limit | None = None
         """None while open."""
 
-    def target_s(self, timeout_s: float) -> float:
+    def target_s(self, timeout_s: float, usual_s: float = _TARGET_S) -> float:
         """Return the latency that a request with this timeout should not exceed."""
-        return max(min(_TARGET_S, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
+        return max(min(usual_s, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
 
     def record_sample(self, operation: Operation, results: int, now: float) -> None:
         """While open, learn from one result, which stands for this many."""
         latency_s = now - operation.started_at
-        self.base_s = min(self.base_s, latency_s)
+        weight, self.sampled_at = min((now - self.sampled_at) / _BASE_PERIOD_S, 1.0), now
+        self.base_s += weight * (min(latency_s, max(self.base_s, _FIRST_BASE_S)) - self.base_s)
         watched = self.watched
-        if watched is not None and (watched.done or latency_s <= self.target_for(operation)):
+        if watched is not None and (watched.done or latency_s <= self.target_for(operation, _OVERDUE_S)):
             self.watched = None
         self.results += results
         if now >= self.counted_since + _RATE_S:
             self.rate, self.results, self.counted_since = self.results / (now - self.counted_since), 0, now
 
-    def target_for(self, operation: Operation) -> float:
+    def target_for(self, operation: Operation, usual_s: float = _TARGET_S) -> float:
         """Return the target of a request that has started."""
-        return self.target_s(operation.deadline - operation.started_at)
+        return self.target_s(operation.deadline - operation.started_at, usual_s)
 
 
 class _Limit:
@@ -191,8 +198,10 @@ class _Limit:
         """When a place in the window last became free."""
         self.probe_rounds = 0
         """The rounds that the current probe still needs, or 0."""
+        self.has_probed = False
         self.round_began_at = now
         self.is_shedding = False
+        self.sheds_until = now
         self.growing_intervals = 0
         self.interval_began_at = now
         self.interval_window = self.window
@@ -204,9 +213,9 @@ class _Limit:
 
     @property
     def has_room(self) -> bool:
-        return len(self.in_flight) < (
-            max(self.window * _PROBE_SHARE, _WINDOW_MIN) if self.probe_rounds else self.window
-        )
+        # The requests from before the limit are not in `in_flight`. Until one has a result, they fill the window.
+        share = 0.0 if self.served_at == -_NEVER else _PROBE_SHARE if self.probe_rounds else 1.0
+        return len(self.in_flight) < max(share * self.window, _WINDOW_MIN)
 
     def may_start(self, waiting: _Waiting, now: float) -> bool:
         """Whether a request has not waited for too long."""
@@ -218,7 +227,7 @@ class _Limit:
         return not now - waiting.since > patience_s
 
     def is_hopeless(self, queue: _Queue, timeout_s: float) -> bool:
-        """Whether a new request would be shed before it reached the front of this queue. It is cheaper to say so now."""
+        """Whether a new request would be shed before it reached the front of this queue. Refusing it now is cheaper."""
         return self.is_shedding and len(queue.requests) > self.served_per_s * _SHEDDING_SHARE * timeout_s + self.window
 
     def record_latency(self, operation: Operation, now: float) -> None:
@@ -237,14 +246,12 @@ class _Limit:
                 self.probe_rounds, self.round_began_at = self.probe_rounds - 1, now
                 if not self.probe_rounds:
                     self._end_probe(latency_s)
-        elif latency_s > target_s and self.window == _WINDOW_MIN:
-            self.begin_probe(now)  # The window is not the cause.
-        elif latency_s < self.lane.base_s:
-            self.lane.base_s = max(latency_s, _BASE_DECAY * self.lane.base_s)
+        elif latency_s > target_s and (self.window == _WINDOW_MIN or not self.has_probed):
+            self.begin_probe(now)  # The window may not be the cause.
 
     def begin_probe(self, now: float) -> None:
         """Use a part of the window until the base is known."""
-        self.probe_rounds, self.round_began_at = _PROBE_ROUNDS, now
+        self.probe_rounds, self.round_began_at, self.has_probed = _PROBE_ROUNDS, now, True
 
     def _end_probe(self, latency_s: float) -> None:
         lane = self.lane
@@ -252,16 +259,25 @@ class _Limit:
 
     def end_interval(self, now: float) -> None:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
+        self.is_shedding = now < self.sheds_until
         if now < self.interval_began_at + _INTERVAL_S or not self.served:
             return
+        self.served_per_s = self.served / (now - self.interval_began_at)
         if self.refused or self.window <= _OPENING * self.interval_window:
             is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
+            is_growing = is_growing or self._is_too_long(now)
             count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
             self.growing_intervals = count
-            self.is_shedding = count == _GROWING_INTERVALS or (self.is_shedding and count > 0)
-        self.served_per_s = self.served / (now - self.interval_began_at)
+            if count == _GROWING_INTERVALS or (self.is_shedding and self.refused):
+                self.sheds_until = now + _SHEDDING_S
         self.interval_began_at, self.interval_window = now, self.window
         self.arrived = self.served = self.refused = 0
+
+    def _is_too_long(self, now: float) -> bool:
+        """Whether the waiting requests could not all be served by their last deadline, at the current throughput."""
+        queues = self.queues.values()
+        left_s = max([queue.deadline for queue in queues], default=now) - now
+        return sum([len(queue.requests) for queue in queues]) > self.served_per_s * left_s
 
 
 class Gate:
@@ -350,7 +366,7 @@ class Gate:
                 limit.waited_at = now
                 if is_sweep_due:
                     self._sweep(limit, now)
-            elif now > limit.waited_at + _CALM_S:
+            elif now > limit.waited_at + _CALM_S and not limit.is_shedding:
                 self._open(limit, now)
 
     def take_started(self) -> list[Operation]:
@@ -410,18 +426,12 @@ class Gate:
             lane.watched, lane.unanswered = operation, count
             return
         lane.unanswered += count
-        target_s = lane.target_for(watched)
-        served = lane.rate * target_s
-        if now > watched.started_at + target_s:
-            self._limit(lane, max(served, _WINDOW_MIN), now).begin_probe(now)
-        elif lane.unanswered > max(served, _BURST):
-            self._limit(lane, max(served, _BURST), now)
-
-    def _limit(self, lane: _Lane, window: float, now: float) -> _Limit:
-        limit = _Limit(lane, window, now)
-        lane.watched, lane.limit, self.is_limiting = None, limit, True
-        self._limits.append(limit)
-        return limit
+        served = lane.rate * lane.target_for(watched)
+        is_overdue = now > watched.started_at + lane.target_for(watched, _OVERDUE_S)
+        if is_overdue or lane.unanswered > max(served, _BURST):
+            limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else _BURST), now)
+            lane.watched, lane.limit, self.is_limiting = None, limit, True
+            self._limits.append(limit)
 
     def _open(self, limit: _Limit, now: float) -> None:
         limit.probe_rounds, limit.window = 0, _NEVER

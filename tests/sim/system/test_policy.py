@@ -46,6 +46,8 @@ NEUTRAL = {
     "_BURST": [inf],
     "_HEDGES_PER_REPLY": [1],
     "_HEDGES_PER_S": [0],
+    "_TOKENS_WHEN_REFUSED": [inf],
+    "_REFUSED_S": [0],
     "_ATTEMPTS_MAX": [inf],
     "_HEDGE_INTERVAL_S_MAX": [inf],
     "_FUTILE_HEDGES": [inf],
