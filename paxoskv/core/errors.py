@@ -117,6 +117,10 @@ class DecodeError(PaxosKVError, ValueError):
         """The stored bytes."""
 
 
+BEYOND_CAPACITY: Final = 1
+"""The `version` of an `Overloaded` result that is due to the whole load, and not to one limit. Clients back off."""
+
+
 class Overloaded(PaxosKVError):
     """The node has reached its limit of pending operations or replies. Nothing changed."""
 

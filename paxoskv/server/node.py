@@ -84,7 +84,15 @@ class Node:
         self.restore = RestoreState(context, self.dispatcher)
         self.exposure = Exposure(context, self.dispatcher.access)
         self.monitor = Monitor(
-            context, storage, self.driver, self.peers, self.restore, self.cluster, self.clients, self.exposure
+            context,
+            storage,
+            self.driver,
+            self.peers,
+            self.restore,
+            self.cluster,
+            self.clients,
+            self.exposure,
+            self.dispatcher.admission,
         )
         MemberCalls(context, storage, self.cluster, self.members, self.dispatcher.execute).register(
             self.dispatcher.calls
@@ -161,6 +169,7 @@ class Node:
         driver, peers = self.driver, self.peers
         engine = driver.engine
         if answers:
+            self.dispatcher.admission.record_results(answers)
             self.dispatcher.deliver(answers)
         if engine.leader_hint != self._leader_hint:
             self._leader_hint = engine.leader_hint
@@ -194,6 +203,7 @@ class Node:
         self.context.log.info(
             "cluster map", epoch=current.epoch, members=named(current.ids), moving=current.move is not None
         )
+        self.dispatcher.admission.follow_map()
         self.clients.update_limit()
         self.clients.announce_cluster_state()
         self._reconciler.wake()
@@ -257,6 +267,7 @@ class Node:
             "watches": self.watches.count,
             "lock_waiters": self.lock_waiters.count,
             "transactions": driver.transactions.status(),
+            "admission": self.dispatcher.admission.status(),
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
             "corrupt_frames": self.peers.listener.corrupt_frames,

@@ -1,0 +1,544 @@
+"""Admission control by waiting time. It stands in front of the engine and the transaction layer, in both modes.
+
+A write that has been proposed cannot be withdrawn. If a node starts more than its replicas can complete, they work
+through writes whose callers have left, and every outcome is unknown. So the excess must wait here, where a refusal is
+still definite. This module does no I/O and reads no clock.
+
+Requests are divided into *lanes* by replica set and by class: writes, reads, scans and transactions. A slow disk thus
+delays no reads, and a lost shard no other shard. A lane has a *target* latency, which is at least twice its latency
+without load, the *base*. It is in one of these states:
+
+    State       Begins when                                      Requests in flight   A request waits at most
+    Open        Nothing has waited for a second                  Any number           -
+    Limited     No result meets the target, or a burst has none  A window             Until it could barely finish
+    Shedding    The queue has kept growing for a second          The same             A twentieth of its timeout
+
+An open lane looks only at one request of each batch, and at a few results. As in CoDel, the evidence of a queue is
+that *no* result is prompt: a contended key delays only some.
+
+The window follows the latency, as in TCP Vegas. A burst, or the backlog of a stall, waits and then drains at the full
+capacity. Only arrivals that keep exceeding the results start shedding, which keeps the queue short enough to vanish
+when they end.
+
+Latency also rises if a disk or a link has become slower, and a small window would then only cost throughput. So a
+limited lane *probes* its base, as BBR does: it runs two rounds with a quarter of the window, of which the first empties
+the replicas' queues. It then goes on with at least the window that its earlier throughput needs at the new latency.
+
+The rules, which docs/internals/overload.md lists with their tests:
+
+(A1) A refused request has not started. Once it has started, the gate never answers it.
+(A2) The writes of one connection to one key start in their order of arrival.
+(A3) Work that ends other work does not wait.
+(A4) Connections take turns, so one that sends little waits for at most one request of each other.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Sequence
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.cluster.layout import Nodes
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import ERROR_STATUS_MIN, GET, TRANSACTION, Operation, ends_other_work, value_bytes
+from paxoskv.core.results import Result
+from paxoskv.core.scan import ScanOperation
+
+Answers = list[tuple[Operation, Result]]
+
+REFUSED: Final = Result(
+    errors.Overloaded.status,
+    b"more requests arrive than the cluster can serve; nothing was changed, send fewer or try again later",
+    errors.BEYOND_CAPACITY,
+)
+_STALLED: Final = Result(
+    errors.Unavailable.status,
+    b"no earlier request has completed while this one waited; nothing was changed, try again",
+    0,
+)
+TICK_S: Final = 0.05
+"""While requests wait, the driver must call `advance` at least this often."""
+
+_NEVER: Final = float("inf")
+_WRITES: Final = 0
+_READS: Final = 1
+_SCANS: Final = 2
+_TRANSACTIONS: Final = 3
+
+_TARGET_S: Final = 0.25
+"""The usual target. It is far above a healthy cluster's latency, and leaves room for large batches. Under a CPU
+quota, which stops a node for most of every 100 ms, it spans more than two periods."""
+_OVERDUE_S: Final = 0.1
+"""An open lane usually becomes limited after this long without a prompt result. All that arrives until then starts."""
+_TARGET_SHARE: Final = 0.25
+"""A request with a short timeout has this share of it as its target, so that it still ends in time."""
+_BASE_TIMES: Final = 2.0
+"""The target is at least this multiple of the base, so that one batch can gather while another is in flight."""
+_FIRST_BASE_S: Final = 0.25
+"""The base of a new lane. It allows for distant replicas. Only a probe takes the base above this, since an open lane
+would otherwise get used to a queue that grows slowly."""
+_BASE_PERIOD_S: Final = 2.0
+"""An open lane's base is its mean latency over about this long. The minimum would be far too low for an uneven disk."""
+_SAMPLES: Final = 4
+"""The results of one batch that an open lane looks at."""
+_RATE_S: Final = 0.5
+"""The period over which an open lane measures its throughput."""
+_WINDOW_MIN: Final = 8.0
+_BURST: Final = 512.0
+"""An open lane starts this many requests without a result, or as many as it has lately served within its target. A
+node that suddenly gets another one's clients would otherwise start their whole backlog before any of it is overdue."""
+_PROBE_ROUNDS: Final = 2
+_PROBE_SHARE: Final = 0.25
+"""A probe uses this share of the window. If the window has caused the latency, twice the result is still lower."""
+_PROBE_EVERY_MS: Final = 8000
+"""Limited lanes probe again at multiples of this in cluster time. If they did not do so together, each would take the
+queues of the others for its base, and raise its target."""
+_CALM_S: Final = 1.0
+"""A lane opens when nothing has waited for this long."""
+_STUCK_S: Final = 1.0
+"""After this long without a result beyond the target, the requests in flight stop counting. They may all be waiting for
+one key, and must not block the others."""
+_INTERVAL_S: Final = 0.25
+_GROWING_INTERVALS: Final = 4
+"""Shedding begins when the queue has grown in this many intervals more than not. A burst arrives in fewer."""
+_GROWTH: Final = 1.1
+"""A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
+_OPENING: Final = 1.25
+"""While the window grows by this factor in an interval, the capacity has not been reached, whatever the queue does."""
+_SHEDDING_S: Final = 4.0
+"""Shedding lasts this long after a refusal. Refused clients send less for a while, which is not the end of the spike."""
+_SHEDDING_SHARE: Final = 0.05
+"""The share of its timeout for which a request may wait while the lane sheds."""
+_SPARE_SHARE: Final = 0.1
+"""A request does not start with less than this share of its timeout left, or less than two targets. It would probably
+end in doubt."""
+_EXEMPT_MAX: Final = 1024
+"""The exempt requests that a lane may have in flight. Further ones wait, so that they cannot cause an overload."""
+
+
+class _Waiting:
+    """A request in a queue."""
+
+    def __init__(self, operation: Operation, size: int, since: float) -> None:
+        self.operation = operation
+        self.size = size
+        self.since = since
+
+
+class _Queue:
+    """The requests of one connection that wait in one lane, oldest first."""
+
+    def __init__(self) -> None:
+        self.requests: deque[_Waiting] = deque()
+        self.keys: dict[bytes, int] = {}
+        """The number of requests on each key."""
+        self.deadline = 0.0
+        """The latest deadline so far."""
+        self.is_ordered = True
+        """Whether the deadlines ascend, to within a tick. Only requests at the front can then have waited too long."""
+
+
+class _Lane:
+    """The requests of one class on one replica set."""
+
+    def __init__(self) -> None:
+        self.base_s = _FIRST_BASE_S
+        self.sampled_at = -_NEVER
+        self.watched: Operation | None = None
+        """While open: a request that has started since the last prompt result."""
+        self.unanswered = 0
+        """The requests that have started since `watched`."""
+        self.rate = 0.0
+        """The results per second in the last whole period while open."""
+        self.results = 0
+        self.counted_since = 0.0
+        self.limit: _Limit | None = None
+        """None while open."""
+
+    def target_s(self, timeout_s: float, usual_s: float = _TARGET_S) -> float:
+        """Return the latency that a request with this timeout should not exceed."""
+        return max(min(usual_s, _TARGET_SHARE * timeout_s), _BASE_TIMES * self.base_s)
+
+    def record_sample(self, operation: Operation, results: int, now: float) -> None:
+        """While open, learn from one result, which stands for this many."""
+        latency_s = now - operation.started_at
+        weight, self.sampled_at = min((now - self.sampled_at) / _BASE_PERIOD_S, 1.0), now
+        self.base_s += weight * (min(latency_s, max(self.base_s, _FIRST_BASE_S)) - self.base_s)
+        watched = self.watched
+        if watched is not None and (watched.done or latency_s <= self.target_for(operation, _OVERDUE_S)):
+            self.watched = None
+        self.results += results
+        if now >= self.counted_since + _RATE_S:
+            self.rate, self.results, self.counted_since = self.results / (now - self.counted_since), 0, now
+
+    def target_for(self, operation: Operation, usual_s: float = _TARGET_S) -> float:
+        """Return the target of a request that has started."""
+        return self.target_s(operation.deadline - operation.started_at, usual_s)
+
+
+class _Limit:
+    """The state of a lane that is not open."""
+
+    def __init__(self, lane: _Lane, window: float, now: float) -> None:
+        self.lane = lane
+        self.window = window
+        self.in_flight: set[Operation] = set()
+        self.exempt: set[Operation] = set()
+        """The requests in flight that take no place in the window."""
+        self.queues: OrderedDict[object, _Queue] = OrderedDict()
+        """By connection, in the order of their turns. None is empty."""
+        self.waited_at = now
+        """When a request was last seen waiting."""
+        self.searched_at = now
+        """When the queues whose deadlines are not ordered were last searched."""
+        self.served_at = -_NEVER
+        """When a request last had a result other than an error."""
+        self.moved_at = now
+        """When a place in the window last became free."""
+        self.probe_rounds = 0
+        """The rounds that the current probe still needs, or 0."""
+        self.has_probed = False
+        self.round_began_at = now
+        self.is_shedding = False
+        self.sheds_until = now
+        self.growing_intervals = 0
+        self.interval_began_at = now
+        self.interval_window = self.window
+        """The window when the current interval began."""
+        self.arrived = self.served = self.refused = 0
+        """The counts of the current interval."""
+        self.served_per_s = 0.0
+        """The throughput in the last interval."""
+
+    @property
+    def has_room(self) -> bool:
+        # The requests from before the limit are not in `in_flight`. Until one has a result, they fill the window.
+        share = 0.0 if self.served_at == -_NEVER else _PROBE_SHARE if self.probe_rounds else 1.0
+        return len(self.in_flight) < max(share * self.window, _WINDOW_MIN)
+
+    def may_start(self, waiting: _Waiting, now: float) -> bool:
+        """Whether a request has not waited for too long."""
+        timeout_s = waiting.operation.deadline - waiting.since
+        patience_s = _SHEDDING_SHARE * timeout_s
+        if not self.is_shedding:
+            spare_s = max(_SPARE_SHARE * timeout_s, 2 * self.lane.target_s(timeout_s))
+            patience_s = max(patience_s, timeout_s - spare_s)
+        return not now - waiting.since > patience_s
+
+    def is_hopeless(self, queue: _Queue, timeout_s: float) -> bool:
+        """Whether a new request would be shed before it reached the front of this queue. Refusing it now is cheaper."""
+        return self.is_shedding and len(queue.requests) > self.served_per_s * _SHEDDING_SHARE * timeout_s + self.window
+
+    def record_latency(self, operation: Operation, now: float) -> None:
+        """Adapt the window, and advance the probe."""
+        latency_s, target_s = now - operation.started_at, self.lane.target_for(operation)
+        self.served, self.served_at = self.served + 1, now
+        # Over one round, these steps take the window to the size at which the latency meets the target, but at most
+        # double it. A small excess counts half, since the results of one round do not show the last change yet.
+        if latency_s > target_s:
+            step = 1 - target_s / latency_s
+            self.window = max(self.window - max(step / 2, 2 * step - 1), _WINDOW_MIN)
+        elif self.queues and not self.probe_rounds:
+            self.window += 1.0 if 2 * latency_s <= target_s else target_s / latency_s - 1
+        if self.probe_rounds:
+            if operation.started_at >= self.round_began_at:
+                self.probe_rounds, self.round_began_at = self.probe_rounds - 1, now
+                if not self.probe_rounds:
+                    self._end_probe(latency_s)
+        elif latency_s > target_s and (self.window == _WINDOW_MIN or not self.has_probed):
+            self.begin_probe(now)  # The window may not be the cause.
+
+    def begin_probe(self, now: float) -> None:
+        """Use a part of the window until the base is known."""
+        self.probe_rounds, self.round_began_at, self.has_probed = _PROBE_ROUNDS, now, True
+
+    def _end_probe(self, latency_s: float) -> None:
+        lane = self.lane
+        self.window, lane.base_s, lane.rate = max(self.window, lane.rate * latency_s), latency_s, 0.0
+
+    def end_interval(self, now: float) -> None:
+        """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
+        self.is_shedding = now < self.sheds_until
+        if now < self.interval_began_at + _INTERVAL_S or not self.served:
+            return
+        self.served_per_s = self.served / (now - self.interval_began_at)
+        if self.refused or self.window <= _OPENING * self.interval_window:
+            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
+            is_growing = is_growing or self._is_too_long(now)
+            count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
+            self.growing_intervals = count
+            if count == _GROWING_INTERVALS or (self.is_shedding and self.refused):
+                self.sheds_until = now + _SHEDDING_S
+        self.interval_began_at, self.interval_window = now, self.window
+        self.arrived = self.served = self.refused = 0
+
+    def _is_too_long(self, now: float) -> bool:
+        """Whether the waiting requests could not all be served by their last deadline, at the current throughput."""
+        queues = self.queues.values()
+        left_s = max([queue.deadline for queue in queues], default=now) - now
+        return sum([len(queue.requests) for queue in queues]) > self.served_per_s * left_s
+
+
+class Gate:
+    """One node's gate.
+
+    The driver passes new requests to `admit`, and results to `record_results`. While `is_limiting`, it calls `advance`
+    after both, and then `take_started` and `take_refused`. Each request leaves through exactly one of these three.
+    """
+
+    def __init__(self, capacity: Capacity, cluster_map: ClusterMap) -> None:
+        self.is_limiting = False
+        """Whether any lane is not open."""
+        self.waiting = 0
+        self.refusals = 0
+        self.waited_s = 0.0
+        """The total time for which requests have waited."""
+        self._capacity = capacity
+        self._placement = Placement(cluster_map)
+        self._lanes: dict[Nodes, list[_Lane]] = {}
+        """By replica set, and then by class."""
+        self._limits: list[_Limit] = []
+        self._waiting_bytes = 0
+        self._started: list[Operation] = []
+        self._refused: Answers = []
+        self._swept_at = -_NEVER
+        self._probe_number = 0
+
+    def admit(self, operations: Sequence[Operation], connection: object, now: float) -> Sequence[Operation]:
+        """Return the operations or scans that start at once. The others leave later."""
+        if not self.is_limiting:
+            for operation in operations:
+                operation.started_at = now
+            if operations:
+                self._watch(operations[0], len(operations), now)
+            return operations
+        for each in operations:
+            is_exempt = ends_other_work(each.kind, each.condition, (each.expiry or 0) > 0)
+            self._enter(each, connection, value_bytes(each.argument, each.condition), is_exempt, now)
+        return ()
+
+    def admit_transaction(
+        self, operation: Operation, connection: object, size: int, ends_hold: bool, now: float
+    ) -> bool:
+        """Return whether a transaction starts at once. Otherwise its operation leaves later."""
+        if not self.is_limiting:
+            operation.started_at = now
+            self._watch(operation, 1, now)
+            return True
+        self._enter(operation, connection, size, ends_hold, now)
+        return False
+
+    def record_results(self, answers: Answers, now: float) -> None:
+        """Learn from a batch of results. Errors say nothing about load: timeouts come from a stall too."""
+        step = 1 if self.is_limiting else len(answers) // _SAMPLES + 1
+        for index in range(len(answers) - 1, -1, -step):
+            operation, result = answers[index]
+            if operation.started_at > now:
+                continue  # It is the node's own, or was refused.
+            lane = self._lane_of(operation)
+            if (limit := lane.limit) is not None:
+                if operation in limit.in_flight:
+                    limit.in_flight.remove(operation)
+                    limit.moved_at = now
+                elif limit.exempt:
+                    limit.exempt.discard(operation)
+                if result.status < ERROR_STATUS_MIN:
+                    limit.record_latency(operation, now)
+            elif result.status < ERROR_STATUS_MIN:
+                lane.record_sample(operation, min(step, index + 1), now)
+
+    def advance(self, now: float, wall_ms: int) -> None:
+        """Start the requests that have room, and refuse those that have waited for too long."""
+        is_sweep_due = now >= self._swept_at + TICK_S
+        if is_sweep_due:
+            self._swept_at = now
+        probe_number = wall_ms // _PROBE_EVERY_MS
+        is_probe_due, self._probe_number = probe_number == self._probe_number + 1, probe_number
+        for limit in list(self._limits):
+            if is_probe_due and not limit.probe_rounds:
+                limit.begin_probe(now)
+            if now > limit.moved_at + _STUCK_S + limit.lane.target_s(_NEVER):
+                limit.in_flight, limit.moved_at = set(), now
+            limit.end_interval(now)
+            self._take_turns(limit, now)
+            if limit.queues:
+                limit.waited_at = now
+                if is_sweep_due:
+                    self._sweep(limit, now)
+            elif now > limit.waited_at + _CALM_S and not limit.is_shedding:
+                self._open(limit, now)
+
+    def take_started(self) -> list[Operation]:
+        """Return the requests that must start now, in this order."""
+        started, self._started = self._started, []
+        return started
+
+    def take_refused(self) -> Answers:
+        """Return the requests that will never start, with their results."""
+        refused, self._refused = self._refused, []
+        return refused
+
+    def use_map(self, cluster_map: ClusterMap, now: float) -> None:
+        """Take a new map. If keys change lanes, all waiting requests start, so that none is overtaken (A2)."""
+        placement = Placement(cluster_map)
+        if _layout_of(placement) != _layout_of(self._placement):
+            for limit in list(self._limits):
+                self._open(limit, now)
+            self._lanes = {}
+        self._placement = placement
+
+    def refuse_all(self, result: Result, now: float) -> None:
+        """Answer all waiting requests with a definite error."""
+        for limit in self._limits:
+            for queue in limit.queues.values():
+                for waiting in queue.requests:
+                    self._leave(queue, waiting, now)
+                    self._refused.append((waiting.operation, result))
+            limit.queues.clear()
+
+    def idle_s(self, key: bytes, now: float) -> float | None:
+        """Return the time since a queue that the key's writes or transactions wait in last moved, if there is one."""
+        if not self.waiting or (lanes := self._lanes.get(self._placement.replicas(key).old)) is None:
+            return None
+        limits = [lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit]
+        times = [limit.served_at for limit in limits if limit is not None and limit.queues]
+        return now - max(times) if times and max(times) > -_NEVER else None
+
+    def longest_wait_s(self, now: float) -> float:
+        """Return for how long the oldest waiting request has waited."""
+        oldest = [queue.requests[0].since for limit in self._limits for queue in limit.queues.values()]
+        return now - min(oldest) if oldest else 0.0
+
+    def _lane_of(self, operation: Operation) -> _Lane:
+        nodes, kind = self._placement.replicas(operation.key).old, operation.kind
+        if (lanes := self._lanes.get(nodes)) is None:
+            lanes = self._lanes[nodes] = [_Lane() for _ in range(_TRANSACTIONS + 1)]
+        if kind == GET:
+            return lanes[_SCANS if isinstance(operation, ScanOperation) else _READS]
+        return lanes[_TRANSACTIONS if kind == TRANSACTION else _WRITES]
+
+    def _watch(self, operation: Operation, count: int, now: float) -> None:
+        """Take the first of `count` requests that start in an open lane, and limit the lane if results are overdue."""
+        lane = self._lane_of(operation)
+        watched = lane.watched
+        if watched is None or watched.done:
+            lane.watched, lane.unanswered = operation, count
+            return
+        lane.unanswered += count
+        served = lane.rate * lane.target_for(watched)
+        is_overdue = now > watched.started_at + lane.target_for(watched, _OVERDUE_S)
+        if is_overdue or lane.unanswered > max(served, _BURST):
+            limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else _BURST), now)
+            lane.watched, lane.limit, self.is_limiting = None, limit, True
+            self._limits.append(limit)
+
+    def _open(self, limit: _Limit, now: float) -> None:
+        limit.probe_rounds, limit.window = 0, _NEVER
+        self._take_turns(limit, now)
+        limit.lane.limit = None
+        self._limits.remove(limit)
+        self.is_limiting = bool(self._limits)
+
+    def _enter(self, operation: Operation, connection: object, size: int, is_exempt: bool, now: float) -> None:
+        limit = self._lane_of(operation).limit
+        if limit is None:
+            self._start(operation, now)
+            self._watch(operation, 1, now)
+            return
+        limit.arrived += 1
+        queue = limit.queues.get(connection)
+        if is_exempt and len(limit.exempt) < _EXEMPT_MAX:
+            if queue is not None and operation.key in queue.keys:
+                self._start_earlier(limit, connection, operation.key, now)
+            limit.exempt.add(operation)
+            self._start(operation, now)
+        elif limit.has_room and not limit.queues:
+            limit.in_flight.add(operation)
+            self._start(operation, now)
+        elif queue is not None and (limit.is_hopeless(queue, operation.deadline - now) or self._is_full()):
+            self._refuse(limit, operation)
+        else:
+            if queue is None:
+                queue = limit.queues[connection] = _Queue()
+            if operation.deadline > queue.deadline:
+                queue.deadline = operation.deadline
+            elif operation.deadline < queue.deadline - TICK_S:
+                queue.is_ordered = False
+            queue.requests.append(_Waiting(operation, size, now))
+            queue.keys[operation.key] = queue.keys.get(operation.key, 0) + 1
+            self.waiting += 1
+            self._waiting_bytes += size
+
+    def _is_full(self) -> bool:
+        """Whether only a connection's first request may still wait, so that the others cannot shut it out (A4)."""
+        return self.waiting >= self._capacity.operations or self._waiting_bytes >= self._capacity.operation_bytes
+
+    def _start_earlier(self, limit: _Limit, connection: object, key: bytes, now: float) -> None:
+        """Start a connection's waiting requests on a key, which an exempt one must not overtake (A2)."""
+        queue = limit.queues[connection]
+        self._end_waits(limit, queue, [each for each in queue.requests if each.operation.key == key], now)
+        if not queue.requests:
+            del limit.queues[connection]
+
+    def _take_turns(self, limit: _Limit, now: float) -> None:
+        queues = limit.queues
+        while queues and limit.has_room:
+            connection, queue = next(iter(queues.items()))
+            self._end_wait(limit, queue, queue.requests.popleft(), now)
+            if queue.requests:
+                queues.move_to_end(connection)
+            else:
+                del queues[connection]
+
+    def _sweep(self, limit: _Limit, now: float) -> None:
+        """Refuse the requests that have waited for too long. A whole queue is searched only rarely."""
+        if is_search_due := now >= limit.searched_at + _INTERVAL_S:
+            limit.searched_at = now
+        for connection, queue in list(limit.queues.items()):
+            while queue.requests and not limit.may_start(queue.requests[0], now):
+                self._end_wait(limit, queue, queue.requests.popleft(), now)
+            if is_search_due and not queue.is_ordered:
+                self._end_waits(limit, queue, [each for each in queue.requests if not limit.may_start(each, now)], now)
+            if not queue.requests:
+                del limit.queues[connection]
+
+    def _end_waits(self, limit: _Limit, queue: _Queue, chosen: list[_Waiting], now: float) -> None:
+        """Take requests out of the middle of a queue, and start or refuse them."""
+        for waiting in chosen:
+            self._end_wait(limit, queue, waiting, now)
+        if ended := set(chosen):
+            queue.requests = deque([waiting for waiting in queue.requests if waiting not in ended])
+
+    def _end_wait(self, limit: _Limit, queue: _Queue, waiting: _Waiting, now: float) -> None:
+        """Start or refuse a request that the caller removes from its queue."""
+        self._leave(queue, waiting, now)
+        if limit.may_start(waiting, now):
+            limit.in_flight.add(waiting.operation)
+            self._start(waiting.operation, now)
+        elif limit.is_shedding or limit.served_at > waiting.since:
+            self._refuse(limit, waiting.operation)
+        else:
+            self._refused.append((waiting.operation, _STALLED))
+
+    def _leave(self, queue: _Queue, waiting: _Waiting, now: float) -> None:
+        key = waiting.operation.key
+        if (count := queue.keys.pop(key)) > 1:
+            queue.keys[key] = count - 1
+        self.waiting -= 1
+        self._waiting_bytes -= waiting.size
+        self.waited_s += now - waiting.since
+
+    def _start(self, operation: Operation, now: float) -> None:
+        operation.started_at = now
+        self._started.append(operation)
+
+    def _refuse(self, limit: _Limit, operation: Operation) -> None:
+        assert operation.started_at == _NEVER, "(A1)"
+        limit.refused += 1
+        self.refusals += 1
+        self._refused.append((operation, REFUSED))
+
+
+def _layout_of(placement: Placement) -> list[tuple[int, Nodes]]:
+    return [(each.start, each.old) for each in placement.map.in_force().ranges]
