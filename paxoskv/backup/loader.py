@@ -23,7 +23,7 @@ CALL_TIMEOUT_S: Final = 15.0
 _WINDOW_BLOCKS: Final = 6
 _WINDOW_BYTES: Final = 4 << 20
 # A full window would only queue on a thin link, and a failure would waste all of it. The window is therefore narrow
-# at first, and whenever the latest block was slow.
+# at first, and whenever the latest block was slow or has failed.
 _NARROW_WINDOW_BYTES: Final = 1 << 20
 _SLOW_BLOCK_S: Final = 2.0
 _PROBE_S_MAX: Final = 5.0
@@ -131,6 +131,7 @@ class Loader:
         except BaseException:  # A transfer that times out is cancelled.
             if self._routes is routes:
                 self._routes = None
+            self._window_bytes = _NARROW_WINDOW_BYTES
             raise
         self._window_bytes = _NARROW_WINDOW_BYTES if now() - began > _SLOW_BLOCK_S else _WINDOW_BYTES
         return expired

@@ -1,17 +1,16 @@
-"""Runs one call for each of many keys, a bounded number at a time."""
+"""Runs one call for each of many keys, through a `window`."""
 
-import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
-from paxoskv.client.arguments import Data, Value
-from paxoskv.client.direct_writes import helper_context
+from paxoskv.client.arguments import Data, Value, value_of
+from paxoskv.client.window import Window, Windows
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
 ItemT = TypeVar("ItemT")
 ResultT = TypeVar("ResultT")
-
-CALLS_MAX: Final = 256
 
 Pairs = Mapping[Any, Value] | Iterable[tuple[Data, Value]]
 
@@ -28,24 +27,31 @@ def pairs_of(items: Pairs) -> Iterator[tuple[Data, Value]]:
     return iter(items.items() if isinstance(items, Mapping) else items)
 
 
-async def run_each(items: Iterator[ItemT], run: Callable[[ItemT], Awaitable[ResultT]]) -> list[ResultT | PaxosKVError]:
-    """Return each item's result or error, in order. Items are consumed only as calls finish."""
+def encoded(data: Any) -> Any:
+    """Convert a key or value to bytes, because the caller's iterator may reuse its buffer before the call is sent.
+
+    Anything else is left for the call to convert or refuse.
+    """
+    if type(data) is not bytes and isinstance(data, Data):
+        with contextlib.suppress(BadRequest):
+            return value_of(data)
+    return data
+
+
+def size_of(item: object) -> int:
+    """Return the size of a key, a value or a tuple of them, counting only what is `bytes`."""
+    return sum([len(each) for each in (item if isinstance(item, tuple) else (item,)) if type(each) is bytes])
+
+
+async def run_each(
+    items: Iterable[ItemT],
+    run: Callable[[ItemT], Awaitable[ResultT]],
+    opening: contextlib.AbstractAsyncContextManager[Window] | None = None,
+) -> list[ResultT | PaxosKVError]:
+    """Return each item's result or error, in order. Items are consumed only as the window admits them."""
     results: list[Any] = []
-
-    async def work() -> None:
-        for item in items:
-            index = len(results)
+    async with opening or Windows().open(1.0, size_of) as window:
+        for index, item in enumerate(items):
             results.append(None)
-            if index + 1 < CALLS_MAX:
-                workers.create_task(work())
-            try:
-                results[index] = await run(item)
-            except PaxosKVError as error:
-                results[index] = error.with_traceback(None)
-
-    try:
-        async with asyncio.TaskGroup() as workers:
-            workers.create_task(work(), context=helper_context())
-    except ExceptionGroup as group:
-        raise group.exceptions[0] from None  # The caller's iterator has failed.
+            await window.start(partial(run, item), size_of(item), partial(results.__setitem__, index))
     return results

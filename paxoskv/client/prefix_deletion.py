@@ -1,13 +1,13 @@
 """Deletes the keys with a prefix, one by one."""
 
-import asyncio
 import contextlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
+from functools import partial
 from typing import Any, Protocol
 
 from paxoskv.client.arguments import Data, Seconds, bytes_of
-from paxoskv.client.bulk import CALLS_MAX
 from paxoskv.client.results import Found
+from paxoskv.client.window import Window, until_admitted
 from paxoskv.core.errors import BadRequest, ConditionFailed, OutcomeUnknown, PartlyDeleted, PaxosKVError, Unavailable
 from paxoskv.core.operations import CONDITION_MAX
 
@@ -19,9 +19,15 @@ class Store(Protocol):
 
     async def delete(self, key: bytes, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool: ...
 
+    def _seconds_of(self, timeout: Seconds | None) -> float: ...
+
+    def _open_window(
+        self, timeout: Seconds | None, *, is_stopping: Callable[[], bool]
+    ) -> contextlib.AbstractAsyncContextManager[Window]: ...
+
 
 class PrefixDeletion:
-    """Deletes the keys of a scan as they arrive, so it holds one page and `CALLS_MAX` calls at a time."""
+    """Deletes the keys of a scan as they arrive, so it holds one page and one window of calls at a time."""
 
     def __init__(self, prefix: Data, all_keys: bool, timeout: Seconds | None) -> None:
         self.deleted = 0
@@ -42,15 +48,14 @@ class PrefixDeletion:
     async def run(self, kv: Store) -> int:
         """See `Client.delete_prefix`."""
         await self._check_rights(kv)
-        window = asyncio.Semaphore(CALLS_MAX)
         scan = kv.scan(self._prefix, keys_only=True, timeout=self._timeout)
-        async with asyncio.TaskGroup() as calls, contextlib.aclosing(scan):
+        opening = kv._open_window(self._timeout, is_stopping=lambda: self.is_stopping)
+        async with opening as window, contextlib.aclosing(scan):
             try:
                 async for found in scan:
-                    await window.acquire()
+                    await window.start(partial(self._delete, kv, found.key), len(found.key), self._record)
                     if self.is_stopping:
                         break
-                    calls.create_task(self._delete(kv, found.key, window))
             except PaxosKVError as error:
                 self._fail(error)
         if self._error is None:
@@ -71,24 +76,29 @@ class PrefixDeletion:
 
         Rights are granted by prefix, so a delete of the shortest such key tests them. No key has the version it names.
         """
+        delete = partial(kv.delete, self._prefix or b"\0", if_version=CONDITION_MAX, timeout=self._timeout)
         try:
-            await kv.delete(self._prefix or b"\0", if_version=CONDITION_MAX, timeout=self._timeout)
+            await until_admitted(delete, kv._seconds_of(self._timeout))
         except ConditionFailed:
             pass
         except OutcomeUnknown as error:
             raise Unavailable("no key was deleted, because the cluster did not answer in time") from error
 
-    async def _delete(self, kv: Store, key: bytes, window: asyncio.Semaphore) -> None:
+    async def _delete(self, kv: Store, key: bytes) -> bool:
         self._in_doubt += 1
         try:
-            if await kv.delete(key, timeout=self._timeout):
-                self.deleted += 1
-            self._in_doubt -= 1
+            existed = await kv.delete(key, timeout=self._timeout)
         except PaxosKVError as error:
             self._in_doubt -= error.definite
-            self._fail(error)
-        finally:
-            window.release()
+            raise
+        self._in_doubt -= 1
+        return existed
+
+    def _record(self, result: bool | PaxosKVError) -> None:
+        if isinstance(result, PaxosKVError):
+            self._fail(result)
+        else:
+            self.deleted += result
 
     def _fail(self, error: PaxosKVError) -> None:
         self.is_stopping = True

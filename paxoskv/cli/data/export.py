@@ -20,6 +20,7 @@ from paxoskv.cli.params import FilePath
 from paxoskv.cli.streams import ignore_output_errors, printing_result, say, write_bytes
 from paxoskv.client.bulk import run_each
 from paxoskv.client.client import Client, connect
+from paxoskv.client.window import until_admitted
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.operations import GET
 from paxoskv.core.text import value_fields
@@ -127,12 +128,16 @@ def _unfinished_line(key: bytes, value: bytes, left_ms: int | None) -> str:
 async def _read_pages(kv: Client, prefix: bytes) -> AsyncIterator[list[Record]]:
     # A scan silently skips the keys that the user may not read. Rights are granted by prefix, so a read of the shortest
     # such key tests them. They can be revoked during the scan.
-    await kv.get(prefix or b"\0")
+    check_rights = partial(until_admitted, partial(kv.get, prefix or b"\0"), kv._timeout)
+    await check_rights()
     cursor = None
     while True:
         entries, cursor, _ = await read_page(kv, cursor, prefix)
+        expiring = [entry for entry in entries if entry[3]]
+        reread = iter(await run_each(expiring, partial(_read_record, kv), kv._open_window()))
         records = []
-        for record in await run_each(iter(entries), partial(_read_record, kv)):
+        for key, value, _, expires_at in entries:
+            record = next(reread) if expires_at else (key, value, None)
             if isinstance(record, PaxosKVError):
                 raise record
             if record is not None:
@@ -140,13 +145,11 @@ async def _read_pages(kv: Client, prefix: bytes) -> AsyncIterator[list[Record]]:
         yield records
         if cursor is None:
             break
-    await kv.get(prefix or b"\0")
+    await check_rights()
 
 
 async def _read_record(kv: Client, entry: Entry) -> Record | None:
     """Return None if the key is gone. Only a get tells the time left by the cluster's clock, along with the value."""
-    key, value, _, expires_at = entry
-    if not expires_at:
-        return key, value, None
+    key = entry[0]
     answer = await kv._call((GET, key, None, None, None, None), None)
     return (key, answer[1], answer[4] if len(answer) == 5 else None) if isinstance(answer[1], bytes) else None

@@ -1,12 +1,12 @@
 """`paxoskv import`: checks JSON Lines against the cluster, and then writes them key by key."""
 
 import contextlib
-import itertools
 import json
 import os
 import sqlite3
 import sys
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, BinaryIO, Final, NoReturn
 
 import click
@@ -18,7 +18,6 @@ from paxoskv.cli.data.progress import count_keys, fail, run_with_progress
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import InputFile
 from paxoskv.cli.streams import IO_ERROR, printing_result
-from paxoskv.client.bulk import run_each
 from paxoskv.client.client import Client, connect
 from paxoskv.core.errors import ConditionFailed, PaxosKVError, Unavailable
 
@@ -40,6 +39,8 @@ class _Import:
         self._in_doubt = 0
         """The writes that are in flight, were cancelled, or have an unknown outcome."""
         self._is_stopping = False
+        self._failure: tuple[Record, PaxosKVError] | None = None
+        """The error of the earliest line that has one."""
         self._failed_at = ""
 
     async def run(self, options: dict[str, Any]) -> None:
@@ -51,28 +52,30 @@ class _Import:
         if self._dry_run and self._overwrite:
             self.written = self._source.keys
         elif self._dry_run or not (self._overwrite or self._skip_existing):
-            await self._for_each(kv, self._compare)
+            await self._for_each(kv, self._compare, is_read=True)
         if not self._dry_run:
-            await self._for_each(kv, self._write)
+            await self._for_each(kv, self._write, is_read=False)
 
-    async def _for_each(self, kv: Client, step: Callable[[Client, Record], Awaitable[None]]) -> None:
-        async def run_step(record: Record) -> None:
-            try:
-                await step(kv, record)
-            except PaxosKVError:
-                self._stop()
-                raise
+    async def _for_each(self, kv: Client, step: Callable[[Client, Record], Awaitable[object]], is_read: bool) -> None:
+        """Run `step` for each record. A step that only reads returns the size of the value."""
+        async with kv._open_window(None, int if is_read else None, lambda: self._is_stopping) as window:
+            for record in self._source.records():
+                size = len(record.key) + (0 if is_read else len(record.value))
+                await window.start(partial(step, kv, record), size, partial(self._on_end, record))
+                if self._is_stopping:
+                    break
+        if self._failure is not None:
+            record, error = self._failure
+            self._failed_at = f"{self._source.locate(record)}: "
+            raise error
 
-        for batch in self._source.batches():
-            errors = await run_each(itertools.takewhile(lambda _: not self._is_stopping, batch), run_step)
-            for record, error in zip(batch, errors, strict=False):
-                if error is not None:
-                    self._failed_at = f"{self._source.locate(record)}: "
-                    raise error
-            if self._is_stopping:
-                return
+    def _on_end(self, record: Record, result: object) -> None:
+        if isinstance(result, PaxosKVError):
+            self._stop()
+            if self._failure is None or record.line < self._failure[0].line:
+                self._failure = record, result
 
-    async def _compare(self, kv: Client, record: Record) -> None:
+    async def _compare(self, kv: Client, record: Record) -> int:
         value, version = await kv.get(record.key)
         if value is not None:
             self._check_existing(record, value, version)
@@ -80,6 +83,7 @@ class _Import:
         if self._dry_run:
             self.written += value is None
             self.skipped += value is not None
+        return len(value or b"")
 
     async def _write(self, kv: Client, record: Record) -> None:
         ttl = None if record.lifetime_ms is None else record.lifetime_ms / 1000

@@ -18,8 +18,6 @@ from paxoskv.wire import json_input
 # JSON takes up to six characters for a byte.
 _LINE_BYTES_MAX: Final = 7 * VALUE_BYTES_CEILING
 _BLOCK_BYTES: Final = 1 << 16
-_BATCH_KEYS: Final = 4096
-_BATCH_BYTES: Final = 4 << 20
 _SHOWN_BYTES_MAX: Final = 60
 
 
@@ -100,17 +98,9 @@ class ImportInput:
         """Name a record in an error."""
         return f"{self._name}, line {record.line}, key {_shown(record.key)}"
 
-    def batches(self) -> Iterator[list[Record]]:
-        """Yield the records in the order of their lines, a few megabytes at a time."""
-        batch: list[Record] = []
-        size = 0
-        for record in map(Record._make, self._database.execute("SELECT * FROM records ORDER BY line")):
-            batch.append(record)
-            size += len(record.key) + len(record.value)
-            if len(batch) == _BATCH_KEYS or size >= _BATCH_BYTES:
-                yield batch
-                batch, size = [], 0
-        yield batch
+    def records(self) -> Iterator[Record]:
+        """Iterate over the records in the order of their lines."""
+        return map(Record._make, self._database.execute("SELECT * FROM records ORDER BY line"))
 
 
 def _split_lines(blocks: Iterator[bytes]) -> Iterator[bytes]:

@@ -35,8 +35,7 @@ def stored(kv, prefix=""):
     return {key: value for key, value, _ in kv.scan(prefix)}
 
 
-def test_a_prefix_is_copied_with_binary_data_and_ttls(paxoskv, kv, monkeypatch):
-    monkeypatch.setattr(import_input, "_BATCH_KEYS", 2)
+def test_a_prefix_is_copied_with_binary_data_and_ttls(paxoskv, kv):
     values = {b"": b"", b"\xff\0": b"\xfe\n", b"text": "é\n\u2028".encode(), b"x": bytes(300_000), b"y": b"}\n"}
     kv.put_many({b"a/" + key: value for key, value in values.items()} | {b"a0": b"outside"})
     kv.expire("a/text", 3600)

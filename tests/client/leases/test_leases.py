@@ -15,7 +15,7 @@ from sim.system import scripted
 
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.client import bulk
+from paxoskv.client import window
 
 pytestmark = pytest.mark.cluster("sharded", "raft")
 
@@ -144,7 +144,7 @@ def test_invalid_arguments_are_refused(kv, call):
 
 
 def test_delete_prefix_deletes_exactly_its_keys_and_counts_them(kv):
-    inside = [b"p/", b"p/\xff", *[b"p/%d" % number for number in range(2 * bulk.CALLS_MAX)]]
+    inside = [b"p/", b"p/\xff", *[b"p/%d" % number for number in range(2 * window.CALLS_MAX)]]
     kv.put_many(dict.fromkeys([*inside, b"p", b"p0"], b"v"))
     assert (kv.delete_prefix("p/"), kv.delete_prefix("p/")) == (len(inside), 0)
     assert keys(kv, "p") == [b"p", b"p0"]

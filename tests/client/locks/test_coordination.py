@@ -17,7 +17,6 @@ from sim.system import scripted
 
 import paxoskv.sync
 from paxoskv.check import Model, ModelRecorder, assert_linearizable
-from paxoskv.client import bulk
 
 pytestmark = pytest.mark.cluster("sharded", "raft")
 
@@ -117,17 +116,6 @@ async def test_bulk_calls_give_one_result_or_error_per_key(kv):
     assert await kv.get_many([]) == []
     with pytest.raises(paxoskv.BadRequest, match="not a single key"):
         await kv.delete_many("b2")
-
-
-async def test_bulk_calls_consume_their_input_as_they_finish():
-    release = asyncio.Event()
-    items = iter(range(10_000))
-    running = asyncio.create_task(bulk.run_each(items, lambda _: release.wait()))
-    for _ in range(2 * bulk.CALLS_MAX):
-        await asyncio.sleep(0)
-    assert next(items) == bulk.CALLS_MAX
-    release.set()
-    assert len(await running) == 9_999
 
 
 async def test_concurrent_updates_all_apply_and_keep_the_ttl(kv):

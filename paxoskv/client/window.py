@@ -1,0 +1,305 @@
+"""The window of a bulk operation: how many of its calls may be in flight.
+
+A call's timeout also runs while it waits behind the operation's other calls, on the link or in a node. The window
+therefore admits only as much as has recently ended within the *target time*, a small share of the timeout.
+
+    A call                                   The window
+    succeeds within the target time          may grow, to at most eight times what has ended during that call
+    succeeds later                           shrinks to what would have ended within the target time
+    is refused as `Overloaded`               halves, and repeats the call after a pause
+    times out behind other data              lets that data pass, and repeats the call if it had no effect
+    fails in any other temporary way         grows by that call, so that a failed shard does not hold up the others
+
+Calls and bytes have separate limits, because many small calls prove little about a link's bandwidth. The size of a read
+is unknown until it ends, so it counts as the average of recent replies. That estimate fails when large values follow
+many small ones, which is the reason for the fourth row. A write whose outcome is unknown is never repeated.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
+
+from paxoskv.client.direct_writes import helper_context
+from paxoskv.client.nodes.routing import Router
+from paxoskv.client.store import is_transient
+from paxoskv.core.errors import Overloaded, PaxosKVError
+from paxoskv.wire.net.machine import current_machine
+
+T = TypeVar("T")
+
+CALLS_MAX: Final = 256
+"""Calls that have begun and not ended, including those that wait to be repeated."""
+# Nothing is known about the link at first. At 0.5 Mbit/s, this much passes within the default timeout.
+_FIRST_BYTES: Final = 256 * 1024
+_FIRST_READS: Final = 32
+# The share of the timeout, beyond the fastest call's time, that calls may spend waiting for each other.
+_QUEUE_SHARE: Final = 0.25
+# The most that the window grows in one round trip: usually, and for one timeout after it has been cut.
+_GROWTH: Final = 8.0
+_GROWTH_AFTER_CUT: Final = 1.25
+_AVERAGED_REPLIES: Final = 16
+# The pause after a refusal doubles with each halving of the window, until a call succeeds.
+_PAUSE_S_MIN: Final = 0.01
+_PAUSE_S_MAX: Final = 0.1
+# How often a call is repeated after it has timed out behind other data.
+_REPEATS_MAX: Final = 2
+_POLL_S: Final = 0.02
+# For this long after a bulk operation, the next one starts with its limits.
+_REMEMBERED_S: Final = 2.0
+
+
+async def until_admitted(call: Callable[[], Awaitable[T]], patience_s: float) -> T:
+    """Run one step of a long operation, and repeat it for up to `patience_s` while it is refused as `Overloaded`."""
+    now, pause_s = asyncio.get_running_loop().time, _PAUSE_S_MIN
+    deadline = now() + patience_s
+    while True:
+        try:
+            return await call()
+        except Overloaded:
+            if now() >= deadline:
+                raise
+        pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+        await _pause(pause_s)
+
+
+async def _pause(seconds: float) -> None:
+    await asyncio.sleep(seconds * current_machine().rng.uniform(0.5, 1.0))
+
+
+@dataclass(eq=False)
+class _Limits:
+    """What a window has learned."""
+
+    calls: float
+    size: float = _FIRST_BYTES
+    fastest_s: float = math.inf
+    reply_size: float = 0.0
+    """The average over the last `replies` reads."""
+    replies: int = 0
+    cut_at: float = -math.inf
+    """When a refusal or a timeout last cut the limits."""
+    succeeded_at: float = -math.inf
+
+
+@dataclass(eq=False)
+class Windows:
+    """Opens a client's windows. They inherit the limits of closed ones, so a series of batches starts slowly once."""
+
+    _router: Router | None = None
+    _unused: dict[bool, list[_Limits]] = field(default_factory=dict)
+    """For reads and for other calls. Each is used by one window at a time, so it describes a share of the link."""
+
+    @contextlib.asynccontextmanager
+    async def open(
+        self,
+        timeout_s: float,
+        reply_size: Callable[[Any], int] | None = None,
+        is_stopping: Callable[[], bool] = lambda: False,
+    ) -> AsyncIterator["Window"]:
+        """Yield a window, and then wait for its calls. An exception in the block or in a call cancels the others.
+
+        `timeout_s` is that of each call. `reply_size` measures the result of a read whose size is unknown beforehand.
+        Once `is_stopping` returns True, calls that are not in flight are dropped.
+        """
+        is_read, now = reply_size is not None, asyncio.get_running_loop().time()
+        unused = self._unused.setdefault(is_read, [])
+        unused[:] = [each for each in unused if now < each.succeeded_at + _REMEMBERED_S]
+        limits = unused.pop() if unused else _Limits(_FIRST_READS if is_read else CALLS_MAX)
+        tasks = asyncio.TaskGroup()
+        window = Window(tasks, limits, timeout_s, reply_size, is_stopping, self._router)
+        try:
+            async with tasks:
+                yield window
+        except BaseExceptionGroup as group:
+            raise group.exceptions[0] from None
+        finally:
+            window.close()
+        unused.append(limits)
+
+
+class Window:
+    """Starts the calls of one bulk operation, from one task. Times are the event loop's."""
+
+    def __init__(
+        self,
+        tasks: asyncio.TaskGroup,
+        limits: _Limits,
+        timeout_s: float,
+        reply_size: Callable[[Any], int] | None,
+        is_stopping: Callable[[], bool],
+        router: Router | None,
+    ) -> None:
+        self._tasks = tasks
+        self._limits = limits
+        self._timeout_s = timeout_s
+        self._reply_size = reply_size
+        self._is_stopping = is_stopping
+        self._router = router
+        self._loop = asyncio.get_running_loop()
+        self._context = helper_context()
+        self._begun = 0
+        """The calls that count towards `CALLS_MAX`."""
+        self._calls = self._size = 0
+        """The calls that have a place in the window, and the sum of their known sizes."""
+        self._ended_calls = self._ended_size = 0
+        """Running totals of the successful calls."""
+        self._next: tuple[asyncio.Future[None], int] | None = None
+        """The new call that waits for a place, with its size. It goes first, since it may be for another shard."""
+        self._repeats: deque[tuple[asyncio.Future[None], int]] = deque()
+        self._pause_s = _PAUSE_S_MIN
+        self._progress_at = self._loop.time()
+        """When the window was opened, or a call last succeeded."""
+        self._given_up_at = -math.inf
+        """Calls that were first refused before this time are not repeated again."""
+        self._draining: asyncio.TimerHandle | None = None
+        """Set while abandoned calls occupy the link."""
+
+    async def start(
+        self, call: Callable[[], Awaitable[T]], size: int, on_end: Callable[[T | PaxosKVError], object]
+    ) -> None:
+        """Wait for a place, and start a call that is known to move `size` bytes. `on_end` gets its result or error."""
+        if self._begun < CALLS_MAX and self._has_room(size):
+            self._enter(size)
+        else:
+            self._next = (self._loop.create_future(), size)
+            await self._next[0]
+        self._begun += 1
+        self._tasks.create_task(self._run(call, size, on_end), context=self._context.copy())
+
+    def close(self) -> None:
+        """End the window, once its calls have ended."""
+        self._cancel_drain()
+
+    def _cancel_drain(self) -> None:
+        if self._draining is not None:
+            self._draining.cancel()
+
+    def _has_room(self, size: int) -> bool:
+        if self._draining is not None:
+            return False
+        limits, calls = self._limits, self._calls
+        expected = self._size + size + (calls + 1) * limits.reply_size
+        return not calls or (calls < limits.calls and expected <= limits.size)
+
+    def _enter(self, size: int) -> None:
+        self._calls += 1
+        self._size += size
+
+    def _leave(self, size: int) -> None:
+        self._calls -= 1
+        self._size -= size
+
+    def _admit_waiting(self) -> None:
+        if self._next is not None and self._begun < CALLS_MAX:
+            if not self._has_room(self._next[1]):
+                return
+            self._admit(*self._next)
+            self._next = None
+        while self._repeats and self._has_room(self._repeats[0][1]):
+            self._admit(*self._repeats.popleft())
+
+    def _admit(self, waiter: asyncio.Future[None], size: int) -> None:
+        if not waiter.cancelled():
+            self._enter(size)
+            waiter.set_result(None)
+
+    async def _run(
+        self, call: Callable[[], Awaitable[T]], size: int, on_end: Callable[[T | PaxosKVError], object]
+    ) -> None:
+        """Run a call that has a place, as often as needed. Cancellation ends the whole window, so it frees nothing."""
+        first_refused_at, repeats = math.inf, 0
+        while not self._is_stopping():
+            began_at, ended_calls, ended_size = self._loop.time(), self._ended_calls, self._ended_size
+            was_alone = self._calls == 1
+            try:
+                result = await call()
+            except Overloaded as error:
+                first_refused_at = min(first_refused_at, self._loop.time())
+                if not await self._back_off(began_at, first_refused_at):
+                    on_end(error.with_traceback(None))
+                    break
+            except PaxosKVError as error:
+                was_crowded_out = is_transient(error) and self._record_failure(began_at, size)
+                if not (was_crowded_out and error.definite) or repeats == _REPEATS_MAX or (repeats and was_alone):
+                    on_end(error.with_traceback(None))
+                    break
+                repeats += 1
+            else:
+                self._ended_calls += 1
+                self._ended_size += size if self._reply_size is None else self._record_reply(self._reply_size(result))
+                self._record_success(began_at, self._ended_calls - ended_calls, self._ended_size - ended_size)
+                on_end(result)
+                break
+            self._leave(size)
+            self._repeats.append((waiter := self._loop.create_future(), size))
+            self._admit_waiting()
+            await waiter
+        self._begun -= 1
+        self._leave(size)
+        self._admit_waiting()
+
+    def _record_reply(self, size: int) -> int:
+        limits = self._limits
+        limits.replies = min(limits.replies + 1, _AVERAGED_REPLIES)
+        limits.reply_size += (size - limits.reply_size) / limits.replies
+        return size
+
+    def _record_success(self, began_at: float, calls: int, size: int) -> None:
+        """Adjust the limits to the `calls` and bytes that have ended while one call was in flight."""
+        limits, now = self._limits, self._loop.time()
+        limits.succeeded_at = self._progress_at = now
+        self._pause_s = _PAUSE_S_MIN
+        took_s = now - began_at
+        limits.fastest_s = min(limits.fastest_s, took_s)
+        target_s = limits.fastest_s + max(self._timeout_s - limits.fastest_s, 0.0) * _QUEUE_SHARE
+        if took_s > target_s:
+            limits.calls, limits.size = calls * target_s / took_s, size * target_s / took_s
+        elif began_at >= limits.cut_at:
+            growth = _GROWTH if now > limits.cut_at + self._timeout_s else _GROWTH_AFTER_CUT
+            factor = min(growth, target_s / took_s) if took_s > 0 else growth
+            limits.calls, limits.size = max(limits.calls, calls * factor), max(limits.size, size * factor)
+
+    async def _back_off(self, began_at: float, first_refused_at: float) -> bool:
+        """Shrink the window after a refusal. Pause and return True, unless no call has succeeded for a timeout."""
+        limits, now = self._limits, self._loop.time()
+        if began_at > limits.cut_at:  # Calls that were in flight together count as one refusal.
+            limits.calls, limits.cut_at = min(limits.calls, self._calls) / 2, now
+            self._pause_s = min(2 * self._pause_s, _PAUSE_S_MAX)
+        if now >= self._progress_at + self._timeout_s:
+            self._given_up_at = now
+        if first_refused_at <= self._given_up_at:
+            return False
+        await _pause(self._pause_s)  # The call keeps its place, so that no other is sent instead.
+        return True
+
+    def _record_failure(self, began_at: float, size: int) -> bool:
+        """Adjust the limits after a temporary error. Returns whether the call has timed out behind other data."""
+        limits = self._limits
+        if self._loop.time() < began_at + self._timeout_s or not (abandoned := self._count_abandoned()):
+            limits.calls += 1
+            limits.size += size + limits.reply_size
+            return False
+        limits.calls = limits.size = limits.replies = 0
+        self._cancel_drain()
+        self._poll_drain(abandoned)
+        return True
+
+    def _poll_drain(self, before: int) -> None:
+        """Admit no call until the abandoned ones have passed. If other callers add to them, that may never happen."""
+        abandoned, self._limits.cut_at = self._count_abandoned(), self._loop.time()
+        if abandoned and (abandoned <= before or self._calls):
+            self._draining = self._loop.call_later(_POLL_S, self._poll_drain, abandoned)
+        else:
+            self._draining = None
+            self._admit_waiting()
+
+    def _count_abandoned(self) -> int:
+        """Count the unanswered requests that nobody waits for, on the connections that are transferring data."""
+        since = self._loop.time() - self._timeout_s * _QUEUE_SHARE
+        links = [] if self._router is None else self._router.links
+        connections = [link.connection for link in links if link.connection is not None]
+        return sum([max(each.owed - len(each.in_flight), 0) for each in connections if each.transferred_at > since])
