@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from paxoskv.client.arguments import Data, Value, value_of
-from paxoskv.client.window import Window, Windows
+from paxoskv.client.window import Job, Window, Windows
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
 ItemT = TypeVar("ItemT")
@@ -40,7 +40,11 @@ def encoded(data: Any) -> Any:
 
 def size_of(item: object) -> int:
     """Return the size of a key, a value or a tuple of them, counting only what is `bytes`."""
-    return sum([len(each) for each in (item if isinstance(item, tuple) else (item,)) if type(each) is bytes])
+    size = 0
+    for each in item if isinstance(item, tuple) else (item,):
+        if type(each) is bytes:
+            size += len(each)
+    return size
 
 
 async def run_each(
@@ -50,8 +54,12 @@ async def run_each(
 ) -> list[ResultT | PaxosKVError]:
     """Return each item's result or error, in order. Items are consumed only as the window admits them."""
     results: list[Any] = []
-    async with opening or Windows().open(1.0, size_of) as window:
+
+    def jobs() -> Iterator[Job]:
         for index, item in enumerate(items):
             results.append(None)
-            await window.start(partial(run, item), size_of(item), partial(results.__setitem__, index))
+            yield partial(run, item), size_of(item), partial(results.__setitem__, index)
+
+    async with opening or Windows().open(1.0, size_of) as window:
+        await window.feed(jobs())
     return results

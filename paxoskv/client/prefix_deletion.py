@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from paxoskv.client.arguments import Data, Seconds, bytes_of
 from paxoskv.client.results import Found
-from paxoskv.client.window import Window, until_admitted
+from paxoskv.client.window import CALLS_MAX, Job, Window, until_admitted
 from paxoskv.core.errors import BadRequest, ConditionFailed, OutcomeUnknown, PartlyDeleted, PaxosKVError, Unavailable
 from paxoskv.core.operations import CONDITION_MAX
 
@@ -51,11 +51,16 @@ class PrefixDeletion:
         scan = kv.scan(self._prefix, keys_only=True, timeout=self._timeout)
         opening = kv._open_window(self._timeout, is_stopping=lambda: self.is_stopping)
         async with opening as window, contextlib.aclosing(scan):
+            jobs: list[Job] = []
             try:
                 async for found in scan:
-                    await window.start(partial(self._delete, kv, found.key), len(found.key), self._record)
+                    jobs.append((partial(self._delete, kv, found.key), len(found.key), self._record))
+                    if len(jobs) == CALLS_MAX:
+                        await window.feed(iter(jobs))
+                        jobs = []
                     if self.is_stopping:
                         break
+                await window.feed(iter(jobs))
             except PaxosKVError as error:
                 self._fail(error)
         if self._error is None:

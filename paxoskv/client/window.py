@@ -19,7 +19,7 @@ import asyncio
 import contextlib
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -30,6 +30,9 @@ from paxoskv.core.errors import Overloaded, PaxosKVError
 from paxoskv.wire.net.machine import current_machine
 
 T = TypeVar("T")
+
+Job = tuple[Callable[[], Awaitable[Any]], int, Callable[[Any], object]]
+"""A call, the bytes that it is known to move, and the function that gets its result or its final PaxosKVError."""
 
 CALLS_MAX: Final = 256
 """Calls that have begun and not ended, including those that wait to be repeated."""
@@ -147,8 +150,11 @@ class Window:
         """The calls that have a place in the window, and the sum of their known sizes."""
         self._ended_calls = self._ended_size = 0
         """Running totals of the successful calls."""
-        self._next: tuple[asyncio.Future[None], int] | None = None
-        """The new call that waits for a place, with its size. It goes first, since it may be for another shard."""
+        self._jobs: Iterator[Job] = iter(())
+        self._fed: asyncio.Future[None] = self._loop.create_future()
+        """Done once `_jobs` must no longer be read."""
+        self._next: Job | None = None
+        """The new call that waits for a place. It goes before the repeats, since it may be for another shard."""
         self._repeats: deque[tuple[asyncio.Future[None], int]] = deque()
         self._pause_s = _PAUSE_S_MIN
         self._progress_at = self._loop.time()
@@ -158,17 +164,11 @@ class Window:
         self._draining: asyncio.TimerHandle | None = None
         """Set while abandoned calls occupy the link."""
 
-    async def start(
-        self, call: Callable[[], Awaitable[T]], size: int, on_end: Callable[[T | PaxosKVError], object]
-    ) -> None:
-        """Wait for a place, and start a call that is known to move `size` bytes. `on_end` gets its result or error."""
-        if self._begun < CALLS_MAX and self._has_room(size):
-            self._enter(size)
-        else:
-            self._next = (self._loop.create_future(), size)
-            await self._next[0]
-        self._begun += 1
-        self._tasks.create_task(self._run(call, size, on_end), context=self._context.copy())
+    async def feed(self, jobs: Iterator[Job]) -> None:
+        """Start each job once it has a place, and return when all have started. Other tasks may advance `jobs`."""
+        self._jobs, self._fed = jobs, self._loop.create_future()
+        self._admit_waiting()
+        await self._fed
 
     def close(self) -> None:
         """End the window, once its calls have ended."""
@@ -193,19 +193,43 @@ class Window:
         self._calls -= 1
         self._size -= size
 
-    def _admit_waiting(self) -> None:
-        if self._next is not None and self._begun < CALLS_MAX:
-            if not self._has_room(self._next[1]):
-                return
-            self._admit(*self._next)
-            self._next = None
-        while self._repeats and self._has_room(self._repeats[0][1]):
-            self._admit(*self._repeats.popleft())
+    def _take_job(self) -> Job | None:
+        """Give the next new call a place, if there is one."""
+        if self._begun == CALLS_MAX or self._fed.done():
+            return None
+        try:
+            job = None if self._is_stopping() else self._next or next(self._jobs, None)
+        except Exception as error:
+            self._fed.set_exception(error)
+            return None
+        self._next = None
+        if job is None:
+            self._fed.set_result(None)
+        elif self._has_room(job[1]):
+            self._begun += 1
+            self._enter(job[1])
+            return job
+        else:
+            self._next = job
+        return None
 
-    def _admit(self, waiter: asyncio.Future[None], size: int) -> None:
-        if not waiter.cancelled():
-            self._enter(size)
-            waiter.set_result(None)
+    def _admit_waiting(self) -> None:
+        while (job := self._take_job()) is not None:
+            self._tasks.create_task(self._work(job), context=self._context.copy())
+        while self._repeats and self._next is None and self._has_room(self._repeats[0][1]):
+            waiter, size = self._repeats.popleft()
+            if not waiter.cancelled():
+                self._enter(size)
+                waiter.set_result(None)
+
+    async def _work(self, job: Job | None) -> None:
+        """Run calls while there is a place for them. A task for each would slow down small calls."""
+        while job is not None:
+            await self._run(*job)
+            self._begun -= 1
+            self._leave(job[1])
+            job = self._take_job()
+            self._admit_waiting()
 
     async def _run(
         self, call: Callable[[], Awaitable[T]], size: int, on_end: Callable[[T | PaxosKVError], object]
@@ -238,9 +262,6 @@ class Window:
             self._repeats.append((waiter := self._loop.create_future(), size))
             self._admit_waiting()
             await waiter
-        self._begun -= 1
-        self._leave(size)
-        self._admit_waiting()
 
     def _record_reply(self, size: int) -> int:
         limits = self._limits
@@ -254,11 +275,12 @@ class Window:
         limits.succeeded_at = self._progress_at = now
         self._pause_s = _PAUSE_S_MIN
         took_s = now - began_at
-        limits.fastest_s = min(limits.fastest_s, took_s)
-        target_s = limits.fastest_s + max(self._timeout_s - limits.fastest_s, 0.0) * _QUEUE_SHARE
+        if took_s < limits.fastest_s:
+            limits.fastest_s = took_s
+        target_s = limits.fastest_s + abs(self._timeout_s - limits.fastest_s) * _QUEUE_SHARE
         if took_s > target_s:
             limits.calls, limits.size = calls * target_s / took_s, size * target_s / took_s
-        elif began_at >= limits.cut_at:
+        elif began_at >= limits.cut_at and (calls * _GROWTH > limits.calls or size * _GROWTH > limits.size):
             growth = _GROWTH if now > limits.cut_at + self._timeout_s else _GROWTH_AFTER_CUT
             factor = min(growth, target_s / took_s) if took_s > 0 else growth
             limits.calls, limits.size = max(limits.calls, calls * factor), max(limits.size, size * factor)

@@ -49,7 +49,7 @@ async def test_input_is_consumed_only_as_calls_end():
     running = asyncio.create_task(bulk.run_each(items, lambda _: release.wait(), Windows().open(TIMEOUT_S)))
     for _ in range(2 * CALLS_MAX):
         await asyncio.sleep(0)
-    assert next(items) == CALLS_MAX + 1  # One item waits for a place.
+    assert next(items) == CALLS_MAX
     release.set()
     assert len(await running) == 999
 

@@ -19,6 +19,7 @@ from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import InputFile
 from paxoskv.cli.streams import IO_ERROR, printing_result
 from paxoskv.client.client import Client, connect
+from paxoskv.client.window import Job
 from paxoskv.core.errors import ConditionFailed, PaxosKVError, Unavailable
 
 _CONFLICT: Final = "the key exists with another value, so choose --overwrite or --skip-existing"
@@ -58,12 +59,13 @@ class _Import:
 
     async def _for_each(self, kv: Client, step: Callable[[Client, Record], Awaitable[object]], is_read: bool) -> None:
         """Run `step` for each record. A step that only reads returns the size of the value."""
+
+        def job_of(record: Record) -> Job:
+            size = len(record.key) + (0 if is_read else len(record.value))
+            return partial(step, kv, record), size, partial(self._on_end, record)
+
         async with kv._open_window(None, int if is_read else None, lambda: self._is_stopping) as window:
-            for record in self._source.records():
-                size = len(record.key) + (0 if is_read else len(record.value))
-                await window.start(partial(step, kv, record), size, partial(self._on_end, record))
-                if self._is_stopping:
-                    break
+            await window.feed(map(job_of, self._source.records()))
         if self._failure is not None:
             record, error = self._failure
             self._failed_at = f"{self._source.locate(record)}: "
