@@ -60,6 +60,8 @@ class EngineHealth(NamedTuple):
     """Journal commits are not completing."""
     disk_behind: bool
     """Checkpoints are so far behind that the engine accepts no more writes."""
+    tombstones: int | None
+    """The tombstones that the sweep has last found. None if this node does not sweep, like a Raft follower."""
 
 
 class Effects(Generic[MessageT]):

@@ -47,13 +47,13 @@ class Cleanup:
 
     def _check_page(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
         """Schedule expiry for the keys in one page of the sweep."""
-        expired = 0
+        expired = tombstones = 0
         expiring = False
         for key in keys if self._election.role == LEADER else ():
             if (record := self._machine.records.resident.get(key)) is not None:
-                expires_at, guarded = record.expires_at, record.guarded
+                value, version, expires_at, guarded = record.value, record.version, record.expires_at, record.guarded
             elif key in blobs:
-                _, _, expires_at, guarded = records.parse(blobs[key])
+                value, version, expires_at, guarded = records.parse(blobs[key])
             else:
                 continue
             if guarded is not None and guarded.guard:
@@ -61,7 +61,9 @@ class Cleanup:
             elif expires_at:
                 expiring = True
                 expired += self.scheduler.found(key, expires_at)
-        return Findings(expired, expiring)
+            elif value is None and version:
+                tombstones += 1
+        return Findings(expired, expiring, tombstones)
 
     def schedule(self) -> None:
         """Schedule cleanup for newly applied writes. Every node purges tombstones; only the leader expires keys."""
@@ -79,9 +81,16 @@ class Cleanup:
             self.scheduler.tick()
             if is_leader:
                 machine, is_behind = self._machine, self.scheduler.is_behind
-                state = (machine.sweepable, self._election.term)
+                # The last two keep the count of tombstones current.
+                purged = self._purge.counters["forgotten_tombstones"]
+                state = (machine.sweepable, self._election.term, machine.absent_at, purged)
                 self.sweep.tick(now, machine.expiry_seen, is_behind, machine.records.estimated_count, state)
             self._purge.tick(self._election.term)
+
+    @property
+    def tombstone_count(self) -> int | None:
+        """The number of tombstones that the sweep has last found. Only the leader sweeps."""
+        return self.sweep.tombstones if self.sweep is not None and self._election.role == LEADER else None
 
     @property
     def counters(self) -> dict[str, int]:

@@ -630,6 +630,7 @@ class RaftEngine:
             refused_values=self.context.refused_values,
             disk_hangs=(self.journal.is_backlogged and not self.journal.is_full) or self.journal.hangs,
             disk_behind=self.journal.is_full,
+            tombstones=self.cleanup.tombstone_count,
         )
 
     def status(self) -> dict[str, Any]:

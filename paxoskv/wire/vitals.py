@@ -52,6 +52,8 @@ class Condition(Struct):
     clients: int | None = None
     clients_max: int | None = None
     """Its open client connections, and their limit."""
+    tombstones: int | None = None
+    """The tombstones that its latest sweep has found. In Raft mode only the leader sweeps."""
     waits_to_stop: bool = False
     """It has been told to stop, and serves until that is safe."""
     awaited_founders: tuple[int, ...] | None = None

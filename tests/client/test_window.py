@@ -56,7 +56,7 @@ async def test_input_is_consumed_only_as_calls_end():
 
 async def test_an_error_of_the_iterator_cancels_the_calls_and_is_raised():
     def items():
-        yield from range(CALLS_MAX + 1)
+        yield from range(CALLS_MAX)
         raise KeyError
 
     before = asyncio.all_tasks()

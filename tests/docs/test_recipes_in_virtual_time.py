@@ -129,6 +129,17 @@ def test_a_cart_gets_its_item_once_and_keeps_its_ttl(mode, fault):
     check(mode, fault, use, {"carts/ada": '["pot"]'}, {"carts/ada": '["pot","tea"]'}, ["carts/ada"])
 
 
+def test_a_queue_is_drained_in_order(mode, fault):
+    drain = load(example(VALUES, "def drain("))["drain"]
+
+    async def use(kv):
+        handled = asyncio.Queue()
+        assert await drain(kv.view("jobs/"), handled.put, "2") == "3"
+        assert [handled.get_nowait() for _ in range(handled.qsize())] == [b"b", b"c"]
+
+    check(mode, fault, use, {"jobs/1": "a", "jobs/2": "b", "jobs/3": "c"}, {"jobs/1": "a"})
+
+
 def test_the_rate_limiter_counts_each_call_once_and_resets(mode, fault):
     page = load(example("docs/reference/python-api.md", "def is_allowed("))
 

@@ -42,6 +42,8 @@ class Findings(NamedTuple):
     """Number of keys newly scheduled for removal."""
     expiring: bool
     """Whether any key has an expiry."""
+    tombstones: int = 0
+    """Number of tombstones, whether or not they can be collected."""
 
 
 class Sweep:
@@ -56,6 +58,9 @@ class Sweep:
     ) -> None:
         """`inspect` receives a page's keys and their stored records. `pace` scales all pauses."""
         self.counters = {"sweeps": 0}
+        self.tombstones = 0
+        """Number of tombstones that the last pass has seen, or this one if that is more."""
+        self._tombstones_seen = 0
         self._pages = pages
         self._inspect = inspect
         self._budget = budget
@@ -122,6 +127,8 @@ class Sweep:
         self._is_expiring = self._is_expiring or findings.expiring
         self._page_count += 1
         self._found += findings.keys
+        self._tombstones_seen += findings.tombstones
+        self.tombstones = max(self.tombstones, self._tombstones_seen)
         pause = _BUSY_S if findings.keys >= _BUSY_KEYS else _PAGE_S
         if self._budget.is_spent and not findings.keys and max(self._found, self._found_before) < _BUSY_KEYS:
             pause = self._slow_s
@@ -134,6 +141,7 @@ class Sweep:
             self._is_expiring, self._was_expiring = False, self._is_expiring
             self._page_count, self._page_count_before = 0, self._page_count
             self._key_count = 0
+            self.tombstones, self._tombstones_seen = self._tombstones_seen, 0
             self._found, self._found_before = 0, self._found
         self._start = following or b""
         self._wake = self._now + pause * self._pace

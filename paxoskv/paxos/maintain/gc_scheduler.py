@@ -73,7 +73,7 @@ class GcScheduler(Component):
 
     def inspect_page(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
         """Schedule the cleanup that one page of the sweep needs."""
-        expired = 0
+        expired = tombstone_count = 0
         expiring = False
         tombstones: dict[bytes, int] = {}
         for key in filter(self._context.is_local, keys):
@@ -90,9 +90,11 @@ class GcScheduler(Component):
             elif expires_at := expiry(register):
                 expiring = True
                 expired += self._is_responsible(key, version, expires_at) and self._expiry.found(key, expires_at)
-            elif is_tombstone(register) and key not in self._tombstones:
-                tombstones[key] = version
-        return Findings(expired + self._offer(tombstones), expiring)
+            elif is_tombstone(register):
+                tombstone_count += 1
+                if key not in self._tombstones:
+                    tombstones[key] = version
+        return Findings(expired + self._offer(tombstones), expiring, tombstone_count)
 
     def _expiry_of(self, key: bytes) -> int | None:
         if not self._context.is_local(key):
@@ -156,6 +158,11 @@ class GcScheduler(Component):
         """Return when the next tick is needed."""
         soonest = min(self._expiry.deadline(), self._sweep.deadline(), self._promises.deadline())
         return soonest if self._tombstone_gc.is_behind else min(soonest, self._tombstones.deadline())
+
+    @property
+    def tombstone_count(self) -> int:
+        """The number of tombstones that the sweep has last found."""
+        return self._sweep.tombstones
 
     def status(self) -> dict[str, int]:
         """Counters."""

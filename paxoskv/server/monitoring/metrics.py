@@ -20,6 +20,7 @@ SCALARS: Final = (
     ("restarts_total", "restarts", "Times that `paxoskv host` has restarted this node since its own start."),
     ("requests_in_flight", "operations_in_flight", "Operations that have no result yet."),
     ("keys", "keys", "Approximate number of keys on this node, including tombstones."),
+    ("tombstones", "tombstones", "Tombstones that this node's latest sweep has found. 0 on a Raft follower."),
     ("preemptions_total", "engine.preemptions", "Times that a higher ballot or term displaced this node."),
     ("forwards_total", "engine.relays_sent", "Forwards to a key's owner or the leader."),
     ("prepare_retries_total", "engine.prepare_retries", "Repeated Paxos phase 1 rounds."),

@@ -145,6 +145,7 @@ class Monitor:
         vitals.protection, vitals.exposed_without = self._context.options.protection, self._exposure.lacks
         vitals.advance_stop_clock([each.vitals for each in self._peers.heartbeats.values()])
         vitals.clients, vitals.clients_max = self._clients.count, self._clients.limit
+        vitals.tombstones = self._driver.engine.health().tombstones
         vitals.restore_unfinished = self._restore.unfinished is not None
         vitals.lacks_keys = self._context.cluster_map.move is None and not self._driver.engine.move_progress().synced
         vitals.awaited_founders = self._peers.awaited_founders()
