@@ -137,7 +137,7 @@ async def _storm_of_waiters(system: Mode, count: int, seconds: float) -> dict[st
 
 
 async def _storm_of_catching_up(system: Mode, seconds: float, patience_s: float) -> dict[str, float]:
-    load = Load(256, seconds, keys=20_000, driver="client", timeline=True)
+    load = Load(256, seconds, keys=20_000, timeline=True)
     capacity = system.drive(replace(load, fill=True))["ops_per_s"]
     steady = system.start_load(replace(load, rate=_LOAD_SHARE * capacity, seconds=4 * seconds + patience_s))
     try:

@@ -28,6 +28,10 @@ class NoAnswer(ConnectionFailed):
     """An attempt to connect has timed out. Unlike a refusal, that may only mean that the path is slow."""
 
 
+class Unserved(NoAnswer):
+    """The node's host has accepted the connection, but the node has not answered in time. It may have a long queue."""
+
+
 def cause_of(error: PaxosKVError) -> Cause:
     """Classify the failure of a connection or of a status request."""
     if isinstance(error, ConnectionFailed):

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Final, cast
 
-from paxoskv.client.nodes.causes import ConnectionFailed, NoAnswer, cause_of, explain
+from paxoskv.client.nodes.causes import ConnectionFailed, NoAnswer, Unserved, cause_of, explain
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.receiving import ReceivingProtocol
@@ -29,7 +29,9 @@ class _RoundTripLimit:
     The event loop reads its sockets between any two checks, however late they are.
     """
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float, patience: int) -> None:
+        """Each round trip but the first gets `patience` times `seconds`."""
+        self._later_checks = patience * _CHECKS
         self._loop = asyncio.get_running_loop()
         self._interval_s = seconds / _CHECKS
         self._timeout = asyncio.timeout(None)
@@ -50,7 +52,7 @@ class _RoundTripLimit:
         self._timer.cancel()
         if not self._timeout.expired():
             self._timeout.reschedule(None)
-        self._check(_CHECKS, self._loop.time())
+        self._check(self._later_checks, self._loop.time())
 
     def _check(self, checks_left: int, due: float) -> None:
         if checks_left:
@@ -71,10 +73,12 @@ async def open_connection(
     credentials: Credentials | None = None,
     server_name: str = "",
     is_discovered: bool = False,
+    patience: int = 1,
 ) -> Connection:
     """Connect, negotiate the protocol version and log in. Raises NotReached or AuthenticationFailed.
 
     `timeout_s` applies to each round trip before the login, so that a long path is not taken for a dead node.
+    `patience` multiplies it once the host has accepted the connection.
     `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
     `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
     `is_discovered` means that the user did not give this address, so the node must show `cluster_id` for a login.
@@ -83,17 +87,18 @@ async def open_connection(
     tls = await credentials.tls_context()
     loop = asyncio.get_running_loop()
     address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
-    limit = _RoundTripLimit(timeout_s)
+    limit = _RoundTripLimit(timeout_s, patience)
+    is_accepted = False
 
     async def dial(hello: bytes) -> Connection:
+        nonlocal is_accepted
         dialed = Connection(address, on_lost, hello)
-        if tls is None:
-            await loop.create_connection(lambda: dialed, host, port)
-            limit.restart()
-            return dialed
-        stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
-        await loop.create_connection(lambda: stream, host, port)
+        stream = tls and _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
+        await loop.create_connection(lambda: stream or dialed, host, port)
+        is_accepted = True
         limit.restart()
+        if stream is None:
+            return dialed
         try:
             failure = await stream.handshake
         except BaseException:
@@ -119,10 +124,10 @@ async def open_connection(
                 connection = await dial(wire.pack_legacy_hello())
                 await connection.handshake
     except TimeoutError:
-        reason = f"it did not answer within {timeout_s:.1f} s"
+        reason = f"it did not answer within {timeout_s * (patience if is_accepted else 1):.1f} s"
         if connection is not None:
             connection.close(reason)
-        raise NoAnswer(f"{address}: {reason}") from None
+        raise (Unserved if is_accepted else NoAnswer)(f"{address}: {reason}") from None
     except ProtocolError as error:
         assert connection is not None
         has_remedy = wire.FULL in str(error) or "TLS" in str(error)

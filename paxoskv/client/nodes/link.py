@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from paxoskv.client.nodes import dialing
-from paxoskv.client.nodes.causes import Cause, NoAnswer, cause_of, explain
+from paxoskv.client.nodes.causes import Cause, NoAnswer, Unserved, cause_of, explain
 from paxoskv.client.nodes.connection import CallsUnsupported, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.health import CheckedHealth
@@ -38,6 +38,10 @@ T = TypeVar("T")
 
 CONNECT_S: Final = 2.0
 """The limit for each round trip of a connection attempt."""
+# When many clients connect at once, a node's queue can be longer than that limit. A client that starts over goes to the
+# back, and the node still spends a handshake on the connection that it has left, so nobody would ever be served. The
+# limit therefore doubles after each attempt that was accepted and not answered, up to this factor.
+_PATIENCE_MAX: Final = 4
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.5
 # A refused password is tried again at this interval, in case the user has been created since.
@@ -119,6 +123,8 @@ class Link:
         """Set and cleared at the end of every attempt to connect."""
         self._has_timed_out = False
         """Whether the latest attempt ended without any answer."""
+        self._patience = 1
+        """The factor by which the next attempt may exceed `CONNECT_S`, once the host has accepted it."""
         self._failed_at = -math.inf
         """When an attempt last ended without a connection, in loop time."""
         self.waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
@@ -211,6 +217,7 @@ class Link:
                 backoff = _LOGIN_RETRY_S if isinstance(error, AuthenticationFailed) else backoff
             else:
                 self._has_timed_out, self.handshake_s = False, min(self.handshake_s, loop.time() - began)
+                self._patience = 1
                 await self._adopt(connection)
             self._end_attempt()
             backoff = await self._wait_for_next_dial(backoff)
@@ -231,6 +238,8 @@ class Link:
 
     def _record_failure(self, error: Exception) -> None:
         self._has_timed_out = isinstance(error, NoAnswer)
+        if isinstance(error, Unserved):
+            self._patience = min(2 * self._patience, _PATIENCE_MAX)
         if isinstance(error, AuthenticationFailed):
             self.reason = self.login_error = str(error)
             self.cause = "login"
@@ -340,6 +349,7 @@ class Link:
                     self._credentials,
                     self.host,
                     self.is_discovered,
+                    self._patience,
                 )
             except NotReached as error:
                 # A rejection says more than a later address at which nothing listens.

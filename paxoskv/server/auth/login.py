@@ -35,7 +35,6 @@ class _LoginQueue:
 
     def __init__(self) -> None:
         self.length = 0
-        self.turn = asyncio.Lock()
         self.is_settled = asyncio.Event()
         """Clear while a password is being hashed, even if its client has gone."""
         self.is_settled.set()
@@ -78,9 +77,10 @@ class Authenticator:
         queue.length += 1
         try:
             is_current = await self._access.refresh()
-            async with queue.turn:
+            # All waiters wake together, in order. A lock would pass only one for each iteration of the event loop.
+            while not queue.is_settled.is_set():
                 await queue.is_settled.wait()
-                session.log_in(name, await self._verify(queue, session, name, password, is_current))
+            session.log_in(name, await self._verify(queue, session, name, password, is_current))
         finally:
             queue.length -= 1
             session.is_logging_in = False

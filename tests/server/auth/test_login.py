@@ -67,6 +67,16 @@ async def test_a_connection_pool_costs_one_hash_off_the_event_loop(logins):
     assert threading.current_thread() not in logins.hashed_on
 
 
+async def test_logins_that_have_waited_for_a_hash_end_together(logins):
+    """One login for each iteration of a busy event loop would be too few for the clients behind one proxy."""
+    logins.may_hash.clear()
+    tasks = [await logins.start(b"pw") for _ in range(100)]
+    logins.may_hash.set()
+    await tasks[0]
+    await asyncio.sleep(0)
+    assert all(task.done() for task in tasks)
+
+
 @pytest.mark.usefixtures("without_garbage_collector")
 async def test_a_finished_login_is_freed_without_the_garbage_collector(logins):
     logins.may_hash.clear()

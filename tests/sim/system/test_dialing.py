@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from paxoskv.client.nodes.link import CONNECT_S
 from paxoskv.core.address import Address
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire.net import names
@@ -88,5 +89,32 @@ def test_a_pause_during_the_handshake_is_not_taken_for_a_long_round_trip():
             assert kv._router.slow_write_s() < 0.5
             stage.forget_connections()
             assert (await kv.incr("n", timeout=1)).value == 2
+
+    run(script, nodes=1)
+
+
+def test_clients_connect_although_a_node_needs_longer_for_all_their_handshakes_than_one_of_them_waits():
+    """The simulator has no TLS, so a proxy takes the time of each handshake, in order, even if its client has left."""
+    count, port = 30, 9000
+
+    async def script(stage, _):
+        async def copy(reader, writer):
+            with contextlib.closing(writer), contextlib.suppress(OSError):
+                while data := await reader.read(4096):
+                    writer.write(data)
+
+        async def serve(reader, writer):
+            async with cpu:
+                await asyncio.sleep(3 * CONNECT_S / count)
+            replies, requests = await asyncio.open_connection(*Address.parse(stage.server(1).client_address))
+            await asyncio.gather(copy(reader, requests), copy(replies, writer))
+
+        async def use():
+            async with new_client([f"{stage.here.address}:{port}"], discover=False, timeout=25) as kv:
+                await kv.get("key")
+
+        cpu = asyncio.Lock()
+        await asyncio.start_server(serve, stage.here.address, port)
+        await asyncio.gather(*[use() for _ in range(count)])
 
     run(script, nodes=1)
