@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from paxoskv.core.address import unmap
+from paxoskv.wire.net.sockets import has_hung_up
 from paxoskv.wire.security.tls import explain_failure
 
 HANDSHAKE_S_MAX: Final = 10.0
@@ -75,6 +76,10 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         if is_first and self._plain_text_reply is not None and data[0] != HANDSHAKE_RECORD:
             self.tcp.write(self._plain_text_reply(data))
             self.fail("it sent plain text to a TLS port")
+        elif is_first and self._tls.server_side and has_hung_up(self.tcp):
+            # In a storm of connections, the accept queue fills with those whose clients have given up. A handshake
+            # for each would delay the others until they give up too.
+            self.fail("it closed the connection before the TLS handshake could begin")
         elif not self._input_ended:
             self._incoming.write(data)
             self._advance()

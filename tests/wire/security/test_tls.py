@@ -3,7 +3,9 @@
 import asyncio
 import contextlib
 import random
+import socket
 import ssl
+import sys
 import weakref
 from datetime import timedelta
 from unittest.mock import Mock
@@ -174,3 +176,15 @@ async def test_the_http_port_follows_reloads_and_limits_handshakes(issue, monkey
         await idle[0].lost
         for each in idle:
             each.transport.abort()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows a close behind unread input")
+async def test_a_client_that_has_left_the_accept_queue_costs_no_handshake(issue):
+    node, hello = NodeTls(directory := issue(), Mock()), ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        tls.client_context(directory / tls.CA_FILE).wrap_bio(ssl.MemoryBIO(), hello, False, HOST).do_handshake()
+    async with listening(lambda: node.accept_client(asyncio.Protocol, 9)) as port:
+        with socket.create_connection((HOST, port)) as client:  # The node cannot run before the next await.
+            client.sendall(hello.read())
+            client.shutdown(socket.SHUT_WR)
+            assert await asyncio.to_thread(client.recv, 1) == b""
