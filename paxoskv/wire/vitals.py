@@ -17,6 +17,8 @@ class Condition(Struct):
     disk_available_bytes: int | None = None
     scrubbed_at: float | None = None
     """When it last finished verifying its journal, index and rows, in seconds since the Unix epoch."""
+    tombstones: int | None = None
+    """The tombstones that its latest sweep has found. In Raft mode only the leader sweeps."""
     differing: tuple[int, ...] = ()
     """Paxos: the replicas that may have the wrong contents for a version of some key, possibly including itself."""
     release: str | None = None
@@ -52,8 +54,6 @@ class Condition(Struct):
     clients: int | None = None
     clients_max: int | None = None
     """Its open client connections, and their limit."""
-    tombstones: int | None = None
-    """The tombstones that its latest sweep has found. In Raft mode only the leader sweeps."""
     waits_to_stop: bool = False
     """It has been told to stop, and serves until that is safe."""
     awaited_founders: tuple[int, ...] | None = None
