@@ -158,13 +158,12 @@ async def _storm_of_catching_up(system: Mode, seconds: float, patience_s: float)
         result = steady.result()
     finally:
         steady.stop()
-    timeline = result["timeline"]
-    first = int((began - result["began_unix"]) * 1000 / timeline["bin_ms"])
+    successes, bins_per_s = result["timeline"]["ok"], round(1000 / result["timeline"]["bin_ms"])
+    starts = range(int((began - result["began_unix"]) * bins_per_s), len(successes) - 2 * bins_per_s)
     return {
-        "writes per s": _LOAD_SHARE * capacity,
+        "writes offered per s": _LOAD_SHARE * capacity,
+        "writes in the worst s after it": min([sum(successes[at : at + bins_per_s]) for at in starts], default=0),
         "s until caught up": caught_up_s,
-        "slowest ms before the return": max(timeline["slowest_ms"][:first]),
-        "slowest ms after it": max(timeline["slowest_ms"][first:]),
         "failed writes": sum(result["errors"].values()),
     }
 

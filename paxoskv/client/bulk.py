@@ -52,7 +52,10 @@ async def run_each(
     run: Callable[[ItemT], Awaitable[ResultT]],
     opening: contextlib.AbstractAsyncContextManager[Window] | None = None,
 ) -> list[ResultT | PaxosKVError]:
-    """Return each item's result or error, in order. Items are consumed only as the window admits them."""
+    """Return each item's result or error, in order. Items are consumed only as the window admits them.
+
+    The default window suits reads of unknown size with a timeout of about a second.
+    """
     results: list[Any] = []
 
     def jobs() -> Iterator[Job]:

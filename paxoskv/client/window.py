@@ -120,7 +120,7 @@ class Windows:
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
         finally:
-            window.close()
+            window.cancel_drain()
         unused.append(limits)
 
 
@@ -170,11 +170,8 @@ class Window:
         self._admit_waiting()
         await self._fed
 
-    def close(self) -> None:
-        """End the window, once its calls have ended."""
-        self._cancel_drain()
-
-    def _cancel_drain(self) -> None:
+    def cancel_drain(self) -> None:
+        """Stop waiting for abandoned calls to pass."""
         if self._draining is not None:
             self._draining.cancel()
 
@@ -306,7 +303,7 @@ class Window:
             limits.size += size + limits.reply_size
             return False
         limits.calls = limits.size = limits.replies = 0
-        self._cancel_drain()
+        self.cancel_drain()
         self._poll_drain(abandoned)
         return True
 

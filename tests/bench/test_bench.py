@@ -366,6 +366,14 @@ def test_the_catch_up_benchmark_measures_an_idle_and_a_busy_cluster(tmp_path: Pa
     assert figures["under load"]["client errors"]["value"] == 0
 
 
+def test_each_storm_ends(tmp_path: Path) -> None:
+    run("bench.storms", "--quick", "--patience", "120", "--json", str(tmp_path / "figures.json"))
+    figures = {name: row["paxos"]["value"] for name, row in json.loads((tmp_path / "figures.json").read_text()).items()}
+    assert figures["logins: % logged in"] == 100
+    assert figures["locks: hand-overs per s at the end"] > 0
+    assert figures["return: s until caught up"] < float("inf")
+
+
 def test_the_idle_benchmark_follows_a_filled_cluster(tmp_path: Path) -> None:
     run("bench.idle", "--quick", "--keys", "500", "--json", str(tmp_path / "figures.json"))
     *_, last = json.loads((tmp_path / "figures.json").read_text()).values()

@@ -59,12 +59,12 @@ def test_the_consumer_skips_tombstones_and_finds_late_jobs(mode):
         consumer = asyncio.create_task(page["consume"](jobs, handled.put))
         with stage.killed(3):
             for name in "bcd":
-                await plain.put(name, name)
+                await plain.put(name, name.encode())
                 assert await asyncio.wait_for(handled.get(), 5) == name.encode()
             with stage.killed(2):
                 await asyncio.sleep(8)
             await asyncio.sleep(5)
-            await plain.put("a", "late")
+            await plain.put("a", b"late")
             assert starts[-1] is not None
             while await asyncio.wait_for(handled.get(), 70) != b"late":
                 pass
