@@ -26,10 +26,10 @@ the replicas' queues. It then goes on with at least the window that its earlier 
 
 The rules, which docs/internals/overload.md lists with their tests:
 
-(A1) A refused request has not started. Once it has started, the gate never answers it.
-(A2) The writes of one connection to one key start in their order of arrival.
-(A3) Work that ends other work does not wait.
-(A4) Connections take turns, so one that sends little waits for at most one request of each other.
+(Y1) A refused request has not started. Once it has started, the gate never answers it.
+(Y2) The writes of one connection to one key start in their order of arrival.
+(Y3) Work that ends other work does not wait.
+(Y4) Connections take turns, so one that sends little waits for at most one request of each other.
 """
 
 from collections import OrderedDict, deque
@@ -380,7 +380,7 @@ class Gate:
         return refused
 
     def use_map(self, cluster_map: ClusterMap, now: float) -> None:
-        """Take a new map. If keys change lanes, all waiting requests start, so that none is overtaken (A2)."""
+        """Take a new map. If keys change lanes, all waiting requests start, so that none is overtaken (Y2)."""
         placement = Placement(cluster_map)
         if _layout_of(placement) != _layout_of(self._placement):
             for limit in list(self._limits):
@@ -471,11 +471,11 @@ class Gate:
             self._waiting_bytes += size
 
     def _is_full(self) -> bool:
-        """Whether only a connection's first request may still wait, so that the others cannot shut it out (A4)."""
+        """Whether only a connection's first request may still wait, so that the others cannot shut it out (Y4)."""
         return self.waiting >= self._capacity.operations or self._waiting_bytes >= self._capacity.operation_bytes
 
     def _start_earlier(self, limit: _Limit, connection: object, key: bytes, now: float) -> None:
-        """Start a connection's waiting requests on a key, which an exempt one must not overtake (A2)."""
+        """Start a connection's waiting requests on a key, which an exempt one must not overtake (Y2)."""
         queue = limit.queues[connection]
         self._end_waits(limit, queue, [each for each in queue.requests if each.operation.key == key], now)
         if not queue.requests:
@@ -534,7 +534,7 @@ class Gate:
         self._started.append(operation)
 
     def _refuse(self, limit: _Limit, operation: Operation) -> None:
-        assert operation.started_at == _NEVER, "(A1)"
+        assert operation.started_at == _NEVER, "(Y1)"
         limit.refused += 1
         self.refusals += 1
         self._refused.append((operation, REFUSED))

@@ -93,7 +93,9 @@ async def open_connection(
     async def dial(hello: bytes) -> Connection:
         nonlocal is_accepted
         dialed = Connection(address, on_lost, hello)
-        stream = tls and _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
+        stream = None
+        if tls is not None:
+            stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
         await loop.create_connection(lambda: stream or dialed, host, port)
         is_accepted = True
         limit.restart()

@@ -5,7 +5,7 @@ would do little else. So once a node has refused a call for lack of capacity (`c
 little more than it completes, and fails the other calls itself. This is the adaptive throttling of Google's SRE book.
 
 Each new call takes a token, and each result earns slightly more than one. The calls in flight thus grow until the node
-refuses some, whose tokens are lost. Resends and work that ends other work (A3) need no token.
+refuses some, whose tokens are lost. Resends and work that ends other work (Y3) need no token.
 """
 
 import math

@@ -105,7 +105,6 @@ def test_at_three_times_the_capacity_the_cluster_works_refuses_the_rest_and_reco
         after = [call for call in steady if call.began_at >= ends_at + RECOVERY_S]
         goodput = sum([not call.error and call.ended_at < ends_at for call in during]) / seconds / capacity
         refused = durations_s([call for call in during if isinstance(call.error, Overloaded)])
-        print("MEANS", goodput)
         assert goodput >= 0.8
         assert sum([not call.error.definite for call in during if call.error]) <= 0.01 * len(during)
         assert refused[len(refused) // 2] < 0.3
@@ -125,9 +124,9 @@ def test_a_client_sends_an_overloaded_cluster_little_more_than_it_serves():
     run(script)
 
 
-@rules.catches("A3", "the node exempts nothing", "core.gate:Gate._enter", "is_exempt and", "False and", "raft")
+@rules.catches("Y3", "the node exempts nothing", "core.gate:Gate._enter", "is_exempt and", "False and", "raft")
 @rules.catches(
-    "A3",
+    "Y3",
     "the client exempts nothing",
     "client.requests.retry:RetryingRequest._is_throttled",
     "operations.ends_other_work(",
@@ -186,7 +185,7 @@ def refusing(stage, *nodes):
 
 
 @rules.catches(
-    "A5",
+    "Y5",
     "a refusal ends the doubt",
     "client.requests.retry:RetryingRequest.run",
     "self._doubt or error",
@@ -225,7 +224,7 @@ def test_a_refused_call_tries_the_other_nodes_and_fails_long_before_its_timeout(
 
 
 @rules.catches(
-    "A4",
+    "Y4",
     "one queue for all",
     "core.gate:Gate._enter",
     "limit.arrived += 1",
@@ -260,7 +259,6 @@ def test_below_the_capacity_a_high_latency_causes_no_refusal_and_little_delay(mo
     run(script, mode, limits | {"window_bytes": 1 << 20})
     with mock.patch.object(Gate, "_watch"):  # No lane is ever limited.
         run(script, mode, limits | {"window_bytes": 1 << 20})
-    print("MEANS", means_s)
     assert means_s[0] < 1.1 * means_s[1]
 
 
@@ -376,7 +374,7 @@ def test_health_and_the_status_show_the_wait_and_the_refusals_until_the_spike_ha
 
 @rules.catches("load", "no limit in a random run", "core.gate:Gate._watch", "watched is None or", "True or", "paxos")
 @rules.catches(
-    "A1",
+    "Y1",
     "a refused write starts",
     "core.gate:Gate._refuse",
     "limit.refused += 1",
