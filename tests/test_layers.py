@@ -24,6 +24,7 @@ SERVER = {"server", "server.auth.login", "frontends", "frontends.access"}
 ALLOWED = {
     "core": set(),
     "core.cluster": {"core"},
+    "core.gate": {"core", "core.cluster"},
     "core.records": {"core"},
     "core.watch": {"core", "core.records"},
     "paxos": CORE,
@@ -39,7 +40,7 @@ ALLOWED = {
     "wire.security": {"core", "wire.net"},
     "wire.trace": {"core"},
     "storage": {"core", "core.cluster"},
-    "server": {*ENGINES, *WIRE, *SERVER, "core.watch", "storage"},
+    "server": {*ENGINES, *WIRE, *SERVER, "core.gate", "core.watch", "storage"},
     "server.auth.login": {"core", "wire.net", "wire.security", "frontends.access"},
     "frontends.access": {"core", "wire.net", "wire.security"},
     "frontends": {

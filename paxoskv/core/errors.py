@@ -122,7 +122,7 @@ BEYOND_CAPACITY: Final = 1
 
 
 class Overloaded(PaxosKVError):
-    """The node has reached its limit of pending operations or replies. Nothing changed."""
+    """More requests arrive than the cluster can serve, or a node has reached a limit. Nothing changed."""
 
     code, status, retryable = "overloaded", 17, True
 

@@ -24,12 +24,7 @@ Latency also rises if a disk or a link has become slower, and a small window wou
 limited lane *probes* its base, as BBR does: it runs two rounds with a quarter of the window, of which the first empties
 the replicas' queues. It then goes on with at least the window that its earlier throughput needs at the new latency.
 
-The rules, which docs/internals/overload.md lists with their tests:
-
-(Y1) A refused request has not started. Once it has started, the gate never answers it.
-(Y2) The writes of one connection to one key start in their order of arrival.
-(Y3) Work that ends other work does not wait.
-(Y4) Connections take turns, so one that sends little waits for at most one request of each other.
+docs/internals/overload.md defines the rules Y1 to Y4.
 """
 
 from collections import OrderedDict, deque
@@ -107,7 +102,7 @@ _GROWTH: Final = 1.1
 _OPENING: Final = 1.25
 """While the window grows by this factor in an interval, the capacity has not been reached, whatever the queue does."""
 _SHEDDING_S: Final = 4.0
-"""Shedding lasts this long after a refusal. Refused clients send less for a while, which is not the end of the spike."""
+"""Shedding lasts this long after a refusal. Refused clients send less for a while, although the spike goes on."""
 _SHEDDING_SHARE: Final = 0.05
 """The share of its timeout for which a request may wait while the lane sheds."""
 _SPARE_SHARE: Final = 0.1

@@ -62,7 +62,7 @@ class Membership:
 
     @property
     def is_applicant(self) -> bool:
-        """Whether an edit has added the node, and it has neither voted nor been accepted by a voter (N9)."""
+        """Whether an edit has added the node, and it has neither voted nor been accepted by a voter (N10)."""
         return self.joining and not self.voters and self.file_epoch > 1
 
     @classmethod

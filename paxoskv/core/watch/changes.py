@@ -6,7 +6,6 @@ no values. A watcher that is behind gets those from a new read, so it never need
 
 from bisect import bisect_right
 from collections.abc import Iterator
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 from paxoskv.core.scan import Item
@@ -49,7 +48,7 @@ class ChangeList:
     def after(self, position: int) -> Iterator[Change]:
         """Iterate over the changes that a watcher at this position has not been sent."""
         log, latest = self._log, self._latest
-        for index in range(bisect_right(log, position, key=attrgetter("number")), len(log)):
+        for index in range(bisect_right(log, position, key=lambda change: change.number), len(log)):
             if latest[log[index].key] is log[index]:
                 yield log[index]
 

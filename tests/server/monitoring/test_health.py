@@ -55,7 +55,9 @@ def test_nodes_connected_only_through_a_failed_node_are_no_quorum():
     assert not assess([report(1, [2, 3], disk="full"), report(2, [1]), report(3, [1])]).quorum
 
 
-@pytest.mark.parametrize(("down", "count", "blockers"), [(3, 10_000, [3]), (3, 9_999, []), (6, 10_000, []), (0, 10**6, [])])
+@pytest.mark.parametrize(
+    ("down", "count", "blockers"), [(3, 10_000, [3]), (3, 9_999, []), (6, 10_000, []), (0, 10**6, [])]
+)
 def test_many_tombstones_are_reported_for_a_missing_node_that_shares_keys_with_their_holder(down, count, blockers):
     up = [node for node in range(1, 7) if node != down]
     health = assess([report(node, up, [(1, 2, 3), (4, 5, 6)], tombstones=count * (node == 1)) for node in up])

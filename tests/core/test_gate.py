@@ -1,0 +1,60 @@
+"""The gate alone, before an engine that serves a fixed number of requests a second."""
+
+import random
+from collections import defaultdict, deque
+
+import pytest
+from harness.rules import Rules
+
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.gate import Gate
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import EXPIRE, GET, OK, PUT, Operation
+from paxoskv.core.results import Result
+
+STEP_S = 0.02
+SERVED_PER_STEP = 2
+rules = Rules()
+
+
+def map_of(count):
+    return ClusterMap.initial([Member(node) for node in range(1, count + 1)], 3)
+
+
+@rules.catches("Y2", "an exempt write overtakes", "core.gate:Gate._enter", "operation.key in queue.keys", "False", 0)
+@rules.catches("Y2", "a new map leaves the queues", "core.gate:Gate.use_map", "in list(self._limits)", "in ()", 0)
+@pytest.mark.parametrize("seed", range(3))
+def test_each_request_starts_or_is_refused_once_and_the_writes_of_a_key_keep_their_order(seed):
+    rng, gate = random.Random(seed), Gate(Capacity(), map_of(3))
+    arrived, started, refused, running = [], [], [], deque()
+    for step in range(1000):
+        now = step * STEP_S
+        if step == 40:
+            gate.use_map(map_of(6), now)
+        answers = [(running.popleft(), Result(OK, None, 1)) for _ in range(min(SERVED_PER_STEP, len(running)))]
+        for operation, _ in answers:
+            operation.done = True
+        gate.record_results(answers, now)
+        starting = gate.take_started()
+        for _ in range(3 * SERVED_PER_STEP if step < 300 else 0):
+            kind = rng.choices([PUT, GET, EXPIRE], [30, 3, 1])[0]
+            deadline, connection = now + rng.choice([1, 5]), rng.randrange(3)
+            arrived.append(Operation(kind, b"%d" % rng.randrange(10), deadline=deadline, reply=connection))
+            starting += [*gate.take_started(), *gate.admit(arrived[-1:], connection, now)]
+        gate.advance(now, round(1000 * now))
+        starting += gate.take_started()
+        running += starting
+        started += starting
+        refused += [operation for operation, _ in gate.take_refused()]
+
+    numbers = {operation: number for number, operation in enumerate(arrived)}
+    assert sorted([numbers[each] for each in started + refused]) == list(range(len(arrived)))
+    assert refused
+    assert (gate.is_limiting, gate.waiting) == (False, 0)
+    writes = defaultdict(list)
+    for operation in [each for each in started if each.kind != GET]:
+        writes[operation.reply, operation.key].append(numbers[operation])
+    assert all([order == sorted(order) for order in writes.values()])
+
+
+test_mutant = rules.mutant_test()
