@@ -2,6 +2,9 @@
 
 Blocks complete in any order. The progress counts only those before the oldest incomplete one, so a resumed restore may
 repeat blocks but never skips one.
+
+A request fails as a whole if the node refuses one of its keys. A cluster that cannot take a whole block at once would
+refuse every repeat too. So after a failure, blocks are sent in smaller *parts*, which grow again as they succeed.
 """
 
 import asyncio
@@ -49,6 +52,8 @@ class Loader:
         self._run = run
         self._window: deque[_InFlight] = deque()
         self._window_bytes = _NARROW_WINDOW_BYTES
+        self._part_keys: int = wire.BLOCK_KEYS_MAX
+        """The most entries of one block that may be in flight."""
         self._saving: asyncio.Task[int] | None = None
         self._routes: _Routes | None = None
         """Discarded after a failure, so that the members are probed again."""
@@ -67,8 +72,7 @@ class Loader:
     def send(self, block: list[wire.Entry]) -> None:
         """Start writing the file's next block."""
         size = sum([len(key) + len(value) for key, value, _, _ in block])
-        task = asyncio.create_task(transfer_with_retries(self._kv, partial(self._write, block), CALL_TIMEOUT_S))
-        self._window.append(_InFlight(task, len(block), size))
+        self._window.append(_InFlight(asyncio.create_task(self._write_block(block)), len(block), size))
 
     async def wait_for_oldest(self) -> None:
         """Wait until the oldest block is written, and start saving the progress unless a save is running."""
@@ -102,15 +106,22 @@ class Loader:
             self._kv, lambda seconds: call(self._kv, wire.SAVE_PROGRESS, progress, int, timeout=seconds), CALL_TIMEOUT_S
         )
 
-    async def _write(self, block: list[wire.Entry], timeout_s: float) -> int:
-        """Write a block, and return how many of its entries had expired.
+    async def _write_block(self, block: list[wire.Entry]) -> int:
+        """Write a block, and return how many of its entries had expired."""
+        unwritten, expired = list(block), 0
+        while unwritten:
+            expired += await transfer_with_retries(self._kv, partial(self._write_part, unwritten), CALL_TIMEOUT_S)
+        return expired
+
+    async def _write_part(self, unwritten: list[wire.Entry], timeout_s: float) -> int:
+        """Write the first entries, remove them from the list, and return how many of them had expired.
 
         Each call names its node. Failing over from a node that is merely busy would make two compete for the same keys.
         """
         async with self._probing:
             routes = self._routes = self._routes or await _find_routes(self._kv, timeout_s)
         now = asyncio.get_running_loop().time
-        began = now()
+        began, part = now(), unwritten[: self._part_keys]
         calls = [
             call(
                 self._kv,
@@ -119,8 +130,9 @@ class Loader:
                 int,
                 node=node,
                 timeout=timeout_s,
+                repeats_refused=False,
             )
-            for node, share in routes.split(block).items()
+            for node, share in routes.split(part).items()
         ]
         expired = 0
         try:
@@ -132,7 +144,11 @@ class Loader:
             if self._routes is routes:
                 self._routes = None
             self._window_bytes = _NARROW_WINDOW_BYTES
+            self._part_keys = min(self._part_keys, (len(part) + 1) // 2)
             raise
+        del unwritten[: len(part)]
+        if len(part) == self._part_keys:  # Parts that were in flight together count once.
+            self._part_keys += 1 + len(part) // 8
         self._window_bytes = _NARROW_WINDOW_BYTES if now() - began > _SLOW_BLOCK_S else _WINDOW_BYTES
         return expired
 

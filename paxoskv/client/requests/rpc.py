@@ -1,14 +1,14 @@
 """Named calls (see `server.clients.calls`). They are idempotent, so a failed one is repeated until its deadline."""
 
 import asyncio
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Final, Protocol, TypeVar
 
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.policy import State
 from paxoskv.client.requests.failover import Failover
-from paxoskv.core.errors import NotReached, OutcomeUnknown, PaxosKVError, ShuttingDown, Unavailable
+from paxoskv.core.errors import NotReached, OutcomeUnknown, Overloaded, PaxosKVError, ShuttingDown, Unavailable
 
 ResultT = TypeVar("ResultT")
 
@@ -35,16 +35,24 @@ async def call(
     timeout: float | None = None,
     is_write: bool = False,
     repeats_unknown: bool = True,
+    repeats_refused: bool = True,
 ) -> ResultT:
     """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release.
 
     The nodes in `ask_last` get the call only if no other responsive node takes it.
     With `is_write`, every failure after an attempt that may have taken effect raises OutcomeUnknown.
     Without `repeats_unknown`, a node that answers with OutcomeUnknown ends the call.
+    Without `repeats_refused`, so does one that answers with Overloaded.
     """
+
+    def is_repeated(error: PaxosKVError) -> bool:
+        if isinstance(error, Overloaded):
+            return repeats_refused
+        return error.retryable if error.definite else repeats_unknown
+
     in_doubt: list[Link] = []
     try:
-        return await _repeat(kv, name, request, result_type, node, ask_last, timeout, repeats_unknown, in_doubt)
+        return await _repeat(kv, name, request, result_type, node, ask_last, timeout, is_repeated, in_doubt)
     except PaxosKVError as error:
         if is_write and in_doubt and error.definite:
             raise OutcomeUnknown(f"the change sent to {in_doubt[0].address} may have taken effect ({error})") from None
@@ -59,7 +67,7 @@ async def _repeat(
     node: int | None,
     ask_last: Container[int],
     timeout: float | None,
-    repeats_unknown: bool,
+    is_repeated: Callable[[PaxosKVError], bool],
     in_doubt: list[Link],
 ) -> ResultT:
     """Repeat a call until its deadline. Adds each attempt's link to `in_doubt`, unless the node refused the call."""
@@ -91,7 +99,7 @@ async def _repeat(
                     # NotReached and ShuttingDown leave the call in doubt, because they also end a call that is running.
                     if error.definite and not isinstance(error, NotReached | ShuttingDown):
                         in_doubt.pop()
-                    if not (error.retryable if error.definite else repeats_unknown):
+                    if not is_repeated(error):
                         raise
                     failure = error
     except TimeoutError:
