@@ -140,6 +140,26 @@ def test_a_queue_is_drained_in_order(mode, fault):
     check(mode, fault, use, {"jobs/1": "a", "jobs/2": "b", "jobs/3": "c"}, {"jobs/1": "a"})
 
 
+def test_a_queue_consumer_outlasts_an_outage_and_finds_a_late_job(mode, fault):
+    consume = load(example(VALUES, "def consume("))["consume"]
+
+    async def script(stage, kv):
+        jobs, handled = kv.view("jobs/"), asyncio.Queue()
+        consumer = asyncio.create_task(consume(jobs, handled.put))
+        await jobs.put("2", b"first")
+        assert await handled.get() == b"first"
+        await asyncio.sleep(1)
+        with stage.paused(1) if fault == "frozen" else stage.killed(1):
+            await asyncio.sleep(12)
+        assert not consumer.done()
+        await jobs.put("1", b"late")
+        async with asyncio.timeout(70):
+            assert await handled.get() == b"late"
+        consumer.cancel()
+
+    run(script, mode, nodes=1)
+
+
 def test_the_rate_limiter_counts_each_call_once_and_resets(mode, fault):
     page = load(example("docs/reference/python-api.md", "def is_allowed("))
 
