@@ -53,6 +53,7 @@ _REPEATS_MAX: Final = 2
 _POLL_S: Final = 0.02
 # For this long after a bulk operation, the next one starts with its limits.
 _REMEMBERED_S: Final = 2.0
+_REMEMBERED_MAX: Final = 64
 
 
 async def until_admitted(call: Callable[[], Awaitable[T]], patience_s: float) -> T:
@@ -77,6 +78,9 @@ async def _pause(seconds: float) -> None:
 class _Limits:
     """What a window has learned."""
 
+    is_read: bool
+    timeout_s: float
+    """The limits suit only calls with this timeout."""
     calls: float
     size: float = _FIRST_BYTES
     fastest_s: float = math.inf
@@ -93,8 +97,8 @@ class Windows:
     """Opens a client's windows. They inherit the limits of closed ones, so a series of batches starts slowly once."""
 
     _router: Router | None = None
-    _unused: dict[bool, list[_Limits]] = field(default_factory=dict)
-    """For reads and for other calls. Each is used by one window at a time, so it describes a share of the link."""
+    _unused: list[_Limits] = field(default_factory=list)
+    """Each is used by one window at a time, so it describes a share of the link."""
 
     @contextlib.asynccontextmanager
     async def open(
@@ -108,12 +112,9 @@ class Windows:
         `timeout_s` is that of each call. `reply_size` measures the result of a read whose size is unknown beforehand.
         Once `is_stopping` returns True, calls that are not in flight are dropped.
         """
-        is_read, now = reply_size is not None, asyncio.get_running_loop().time()
-        unused = self._unused.setdefault(is_read, [])
-        unused[:] = [each for each in unused if now < each.succeeded_at + _REMEMBERED_S]
-        limits = unused.pop() if unused else _Limits(_FIRST_READS if is_read else CALLS_MAX)
+        limits = self._take_limits(reply_size is not None, timeout_s)
         tasks = asyncio.TaskGroup()
-        window = Window(tasks, limits, timeout_s, reply_size, is_stopping, self._router)
+        window = Window(tasks, limits, reply_size, is_stopping, self._router)
         try:
             async with tasks:
                 yield window
@@ -121,7 +122,15 @@ class Windows:
             raise group.exceptions[0] from None
         finally:
             window.cancel_drain()
-        unused.append(limits)
+        self._unused = [limits, *self._unused[: _REMEMBERED_MAX - 1]]
+
+    def _take_limits(self, is_read: bool, timeout_s: float) -> _Limits:
+        now = asyncio.get_running_loop().time()
+        for limits in self._unused:
+            if (limits.is_read, limits.timeout_s) == (is_read, timeout_s) and now < limits.succeeded_at + _REMEMBERED_S:
+                self._unused.remove(limits)
+                return limits
+        return _Limits(is_read, timeout_s, _FIRST_READS if is_read else CALLS_MAX)
 
 
 class Window:
@@ -131,14 +140,13 @@ class Window:
         self,
         tasks: asyncio.TaskGroup,
         limits: _Limits,
-        timeout_s: float,
         reply_size: Callable[[Any], int] | None,
         is_stopping: Callable[[], bool],
         router: Router | None,
     ) -> None:
         self._tasks = tasks
         self._limits = limits
-        self._timeout_s = timeout_s
+        self._timeout_s = limits.timeout_s
         self._reply_size = reply_size
         self._is_stopping = is_stopping
         self._router = router
@@ -157,8 +165,8 @@ class Window:
         """The new call that waits for a place. It goes before the repeats, since it may be for another shard."""
         self._repeats: deque[tuple[asyncio.Future[None], int]] = deque()
         self._pause_s = _PAUSE_S_MIN
-        self._progress_at = self._loop.time()
-        """When the window was opened, or a call last succeeded."""
+        self._refused_since = math.inf
+        """Since when calls have been refused without any success."""
         self._given_up_at = -math.inf
         """Calls that were first refused before this time are not repeated again."""
         self._draining: asyncio.TimerHandle | None = None
@@ -269,7 +277,7 @@ class Window:
     def _record_success(self, began_at: float, calls: int, size: int) -> None:
         """Adjust the limits to the `calls` and bytes that have ended while one call was in flight."""
         limits, now = self._limits, self._loop.time()
-        limits.succeeded_at = self._progress_at = now
+        limits.succeeded_at, self._refused_since = now, math.inf
         self._pause_s = _PAUSE_S_MIN
         took_s = now - began_at
         if took_s < limits.fastest_s:
@@ -283,12 +291,13 @@ class Window:
             limits.calls, limits.size = max(limits.calls, calls * factor), max(limits.size, size * factor)
 
     async def _back_off(self, began_at: float, first_refused_at: float) -> bool:
-        """Shrink the window after a refusal. Pause and return True, unless no call has succeeded for a timeout."""
+        """Shrink the window after a refusal. Pause and return True, unless only refusals have come for a timeout."""
         limits, now = self._limits, self._loop.time()
         if began_at > limits.cut_at:  # Calls that were in flight together count as one refusal.
             limits.calls, limits.cut_at = min(limits.calls, self._calls) / 2, now
             self._pause_s = min(2 * self._pause_s, _PAUSE_S_MAX)
-        if now >= self._progress_at + self._timeout_s:
+        self._refused_since = min(self._refused_since, max(began_at, limits.succeeded_at))
+        if now >= self._refused_since + self._timeout_s:
             self._given_up_at = now
         if first_refused_at <= self._given_up_at:
             return False

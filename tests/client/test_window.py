@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+from unittest.mock import AsyncMock
 
 import pytest
 from sim.system.scripted import run
@@ -83,6 +84,19 @@ def test_refusals_are_returned_once_nothing_has_succeeded_for_a_timeout():
     results, _, seconds = run_each(300, refuse_if(lambda *_: True))
     assert all(type(result) is Overloaded for result in results)
     assert TIMEOUT_S < seconds < TIMEOUT_S + 1 + 300 * ROUND_TRIP_S
+
+
+def test_a_refusal_is_repeated_although_the_window_was_idle_for_a_timeout():
+    """`delete_prefix` has no calls in flight while its scan passes many tombstones."""
+    call, results = AsyncMock(side_effect=[Overloaded("refused"), "done"]), []
+
+    async def script(stage, _):
+        async with Windows().open(TIMEOUT_S) as window:
+            await asyncio.sleep(TIMEOUT_S + 1)
+            await window.feed(iter([(call, 0, results.append)]))
+
+    run(script, is_formed=False)
+    assert results == ["done"]
 
 
 def test_a_shard_that_always_refuses_does_not_stop_the_others():

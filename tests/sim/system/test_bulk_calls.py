@@ -6,6 +6,7 @@ import contextlib
 import io
 import json
 import random
+from unittest import mock
 
 import pytest
 from harness.rules import Rules
@@ -17,7 +18,10 @@ from paxoskv.cli.data import export, import_
 from paxoskv.cli.data.import_input import ImportInput
 from paxoskv.client.client import Client
 from paxoskv.core.errors import OutcomeUnknown, Overloaded, PaxosKVError
+from paxoskv.core.gate import REFUSED
+from paxoskv.sim.system.spikes import VALUE_BYTES, limited_capacity
 from paxoskv.wire import backup as wire
+from sim.system import test_overload as overload
 from sim.system.scripted import run
 
 WINDOW = "client.window:Window."
@@ -88,6 +92,15 @@ def test_reads_of_unexpectedly_large_values_are_repeated(nodes):
         assert [entry.value for entry in entries] == list((SMALL | LARGE).values())
 
     run(script, nodes=nodes)
+
+
+def test_a_bulk_call_does_not_inherit_the_window_of_one_with_a_longer_timeout():
+    async def script(stage, kv):
+        stage.limit_bandwidth(BITS_PER_S)
+        for timeout in (60, 5):
+            assert not errors_in(await kv.put_many(LARGE, timeout=timeout))
+
+    run(script)
 
 
 def test_reads_that_can_never_end_in_time_fail():
@@ -165,12 +178,17 @@ def test_an_iterator_may_reuse_its_buffer():
     run(script)
 
 
-def test_import_and_export_succeed_on_a_thin_link():
-    lines = [json.dumps({"key": key, "value": "v" * len(value), "ttl": 600}) for key, value in LARGE.items()]
+@contextlib.contextmanager
+def import_input(items):
+    lines = [json.dumps({"key": key, "value": "v" * len(value), "ttl": 600}) for key, value in items.items()]
+    with contextlib.closing(ImportInput("input")) as source:
+        source.read(io.BytesIO("\n".join(lines).encode()), b"")
+        yield source
 
+
+def test_import_and_export_succeed_on_a_thin_link():
     async def script(stage, kv):
-        with contextlib.closing(ImportInput("input")) as source:
-            source.read(io.BytesIO("\n".join(lines).encode()), b"")
+        with import_input(LARGE) as source:
             with thin_link(stage):
                 await (job := import_._Import(source, False, False, False))._load(kv)
             assert job.written == len(LARGE)
@@ -215,6 +233,66 @@ def test_long_operations_outlast_refusals(monkeypatch, tmp_path):
     refuse_first(loader, "call", lambda kv, name, request, _: name == wire.RESTORE_BLOCK and request.entries[0][0])
     run(script, nodes=1)
     assert len(refusals) > 3 * len(items)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_bulk_calls_locks_and_leases_succeed_in_a_spike_of_their_own_client(mode):
+    written, imported, deleted = [values(60, VALUE_BYTES, prefix) for prefix in ("written", "imported", "deleted")]
+    calls = []
+
+    async def script(stage, kv):
+        async def coordinate():
+            async with kv.lock("lock", timeout=10), kv.lease() as lease:
+                await lease.put("leased", "v")
+
+        await kv.put_many(deleted)
+        with import_input(imported) as source:
+            job = import_._Import(source, False, False, False)
+            async with overload.spike(stage, kv, 5):
+                versions, count, *_ = await asyncio.gather(
+                    kv.put_many(written), kv.delete_prefix("deleted/"), job._load(kv), coordinate()
+                )
+        assert (count, job.written) == (len(deleted), len(imported))
+        assert await kv.get_many(written) == list(zip(written.values(), versions, strict=True))
+        refused = {call.key.partition(b"/")[0] for call in calls if isinstance(call.error, Overloaded)}
+        assert refused >= {b"written", b"imported", b"deleted"}
+
+    overload.run(script, mode, on_call=calls.append)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_restore_slows_down_for_a_cluster_that_refuses_parts_of_its_blocks(mode, tmp_path):
+    items, path = values(6000, 64), tmp_path / "backup"
+
+    async def save(stage, kv):
+        await kv.put_many(items)
+        await backup.export(kv, path, print)
+
+    async def restore(stage, kv):
+        before = stage.sent_bytes()
+        with limited_capacity(stage.cluster, 500, 64), path.open("rb") as stream:
+            await Restore(stream, "backup", print).run(kv)
+        assert overload.refusals(stage)
+        assert stage.sent_bytes() - before < 4 * path.stat().st_size
+        assert {key.decode(): value async for key, value, _ in kv.scan()} == items
+
+    overload.run(save, "raft", nodes=1)
+    overload.run(restore, mode)
+
+
+def test_delete_prefix_outlasts_refusals_of_its_first_page():
+    async def script(stage, kv):
+        def refuse(operation, connection):
+            node.context.loop.call_soon(node.dispatcher.deliver, [(operation, REFUSED)])
+
+        await kv.put_many(SMALL)
+        node = stage.server(1).node
+        with mock.patch.object(node.dispatcher.admission, "scan", refuse):
+            deleting = asyncio.create_task(kv.delete_prefix("small/"))
+            await asyncio.sleep(2)
+        assert await deleting == len(SMALL)
+
+    run(script, nodes=1)
 
 
 test_mutant = rules.mutant_test()
