@@ -224,8 +224,8 @@ def test_waits_that_are_shorter_than_a_read_still_get_the_events():
 
 
 @both_modes
-@catches("fresh", READER + "_is_ready", "backlog.is_fresh(self._machine.monotonic())", "True", mode="paxos")
-@catches("fresh", READER + "take_if_fresh", "self._machine.monotonic()", "-math.inf", mode="paxos")
+@catches("fresh", READER + "_is_ready", "self._is_fresh or", "True or", mode="paxos")
+@catches("fresh", READER + "take_if_fresh", "self._is_fresh", "self.backlog", mode="paxos")
 def test_a_slow_watcher_gets_the_latest_state_when_it_asks(mode):
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS[:4], "old"))
