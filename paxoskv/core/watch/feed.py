@@ -120,12 +120,12 @@ class Feed:
         self._hinted_since = inf
         """No hint that is waiting or being read is older than this."""
         self._waiting: dict[Watch, None] = {}
-        """The polls for the next round."""
+        """The polls for the next round that reads a hinted key."""
+        self._due: dict[Watch, None] = {}
+        """Those of them that need a round even without hints. It leaves out the others, who may be thousands."""
         self._scanning: dict[bytes | None, dict[Watch, None]] = {}
         """The polls for each queued page, by cursor. That of a scan's first page is None."""
         self._is_reading = False
-        self._is_owed = False
-        """Whether a waiting poll needs a round even without hints."""
         self._window = _WINDOW_MIN
         if not self.is_prefix:
             self.changes.add_unread(self.key)  # Such a list is never trimmed, so it gives a new watch its first state.
@@ -135,12 +135,15 @@ class Feed:
         watch.reply = None
         del self.watches[watch]
         self._waiting.pop(watch, None)
+        self._due.pop(watch, None)
         self._scanning.get(watch.cursor, {}).pop(watch, None)
 
     def poll(self, watch: Watch, reply: Reply, waits: bool) -> None:
         """Call `reply` once, when something may have changed. Without `waits`, call it in any case."""
         assert watch.reply is None
         watch.reply, watch.waits = reply, waits
+        if watch.is_current and self._is_reading and self._is_slow:
+            _answer(watch, _batch(watch, [], False))  # It would count as current until that round ends (W7).
         self._route(watch)
         self.advance()
 
@@ -153,7 +156,7 @@ class Feed:
         if len(self._hinted) > self._hinted_max:
             for each in self._hinted:
                 self.changes.add_unread(each)
-            self._hinted, self._is_owed = {}, True
+            self._hinted, self._due = {}, dict(self._waiting)
             self._compact()
 
     def scan_again(self) -> None:
@@ -163,10 +166,13 @@ class Feed:
 
     def reroute(self) -> None:
         """Let the waiting watchers scan if they must."""
-        waiting, self._waiting = self._waiting, {}
-        for watch in waiting:
+        for watch in self._take_waiting():
             self._route(watch)
         self._pages.advance()
+
+    def _take_waiting(self) -> list[Watch]:
+        waiting, self._waiting, self._due = self._waiting, {}, {}
+        return list(waiting)
 
     def _must_scan(self, watch: Watch) -> bool:
         if watch.is_standby or not self.is_prefix:
@@ -187,7 +193,8 @@ class Feed:
         elif not self._must_scan(watch):
             self._waiting[watch] = None
             is_behind = watch.position < self.changes.last or not (watch.is_current or watch.unread)
-            self._is_owed |= is_behind or not watch.waits
+            if is_behind or not watch.waits:
+                self._due[watch] = None
         elif watch.is_current and (self._is_slow or self._pages.must_wait(self, None)):
             _answer(watch, _batch(watch, [], False))  # It would count as current for as long as that takes (W7).
         else:
@@ -201,7 +208,7 @@ class Feed:
 
     def advance(self) -> None:
         """Begin a round, if polls wait and there is something to read or to tell them."""
-        while self._waiting and not self._is_reading and (self._hinted or self._is_owed):
+        while self._waiting and not self._is_reading and (self._hinted or self._due):
             self._is_reading = True
             self._begin_round()
 
@@ -217,7 +224,7 @@ class Feed:
         places: dict[tuple[int, int], None] = {}
         watches: list[Watch] = []
         room = 0  # For hinted keys. A watcher that is a window behind has no use for them yet.
-        for watch in self._waiting:
+        for watch in self._waiting if self._hinted or self._is_slow else self._due:
             if (place := watch.place) not in places:
                 if len(keys) >= _WINDOWS_MAX * self._window:
                     continue
@@ -228,7 +235,7 @@ class Feed:
             watches.append(watch)
         for watch in watches:
             del self._waiting[watch]
-        self._is_owed = bool(self._waiting)
+            self._due.pop(watch, None)
         if self._is_slow and (keys or self._hinted) and any(watch.is_current for watch in watches):
             self._announce_slow_round(watches)
             return
@@ -266,7 +273,7 @@ class Feed:
         self._hinted_since = max(self._hinted_since, began_at) if self._hinted else inf
         is_recent = not self._hinted or now < began_at + _RECENT_S
         is_late = now > self._hinted_since + _RECENT_S
-        watches, self._waiting = self._waiting, {}
+        watches = self._take_waiting() if error is not None or self.changes.last != round_.last else []
         if error is not None:
             self._fail(error, [*round_.watches, *watches])
         collected: dict[tuple[int, int], tuple[tuple[bytes, ...], int]] = {}

@@ -7,6 +7,7 @@ themselves too, as they do for their standbys.
 import itertools
 import math
 import random
+from unittest import mock
 
 from harness.rules import Rules
 
@@ -14,6 +15,7 @@ from paxoskv.client.watches.backlog import Backlog
 from paxoskv.core.operations import OK
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, after
+from paxoskv.core.watch.feed import Feed
 from paxoskv.core.watch.hub import Hub
 from paxoskv.core.watch.messages import WatchBatch
 
@@ -212,6 +214,46 @@ def test_a_value_that_the_watcher_has_refused_as_late_is_sent_again_when_it_retu
     world.put(b"k", b"b")
     world.run()
     assert watcher.state[b"k"] == b"b"
+
+
+@rules.catches("W4", "every round has all polls", FEED + "_begin_round", "else self._due", "else self._waiting")
+def test_a_new_watcher_costs_the_waiting_ones_nothing():
+    world = World(0)
+    for _ in range(20):
+        Watcher(world, (b"k", False))
+    world.run()
+    new = Watcher(world, (b"k", False))
+    with mock.patch.object(Feed, "_route", autospec=True, side_effect=Feed._route) as route:
+        world.run()
+    assert {call.args[1] for call in route.call_args_list} == {new.watch}
+
+
+@rules.catches("W7", "a late poll stays current", FEED + "poll", "self._is_reading and self._is_slow", "False")
+def test_a_watcher_whose_poll_arrives_during_a_slow_round_is_not_current():
+    world, batches = World(0, hinted_max=99, changes_bytes=10**6), []
+    Watcher(world)
+    late = Watcher(world)
+    world.run()
+    late.is_paused = True
+    world.put(b"k", b"old")
+    world.run()
+    late.watch.feed.shards.timeout_s = 8.0
+    world.put(b"k", b"new")
+    while not late.watch.feed._is_reading:
+        world.pending.pop()[1]()
+    world.hub.poll(late.watch, batches.append)
+    assert [each.is_current for each in batches] == [False]
+
+
+@rules.catches("W4", "only the round's polls get its changes", FEED + "_end_round", "!= round_.last", "< 0")
+def test_a_change_that_is_found_for_a_new_watcher_reaches_the_waiting_ones():
+    world = World(0)
+    waiting = Watcher(world, (b"k", False))
+    world.run()
+    world.store[b"k"] = Item(b"k", b"v", 1, 0)  # Its hint is late.
+    Watcher(world, (b"k", False))
+    world.run()
+    assert waiting.state[b"k"] == b"v"
 
 
 test_mutant = rules.mutant_test()
