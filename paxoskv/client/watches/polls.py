@@ -136,8 +136,11 @@ class Polls:
 
     async def doubt(self, keys: list[bytes]) -> None:
         """Make the node send these keys' next states, even if it takes them for renewals (W13)."""
-        if (link := self.link) is None or not has_feeds(link):
-            return  # A node that takes over the watch scans, and an older one sends every renewal.
+        if (link := self.link) is None:
+            return  # A node that takes over the watch scans.
+        # Without a connection the call must fail, because the node may still have the watch.
+        if link.connection is not None and link.connection.verified and not has_feeds(link):
+            return  # An older node sends every renewal.
         watch_id = self._poll.watch_id
         try:
             await link.call(WATCH_CALL, self._poll._replace(action=DOUBT, keys=keys), type(None), fails_over=True)

@@ -2,19 +2,23 @@
 
 import asyncio
 import itertools
+import types
 from dataclasses import replace
 
 import pytest
 from harness.rules import Rules
 
 from paxoskv.client.watches.backlog import BATCH_BYTES
+from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from sim.system import scripted
 from sim.system.scripted import run
-from sim.system.test_watches import far_away, open_watches, serving_node, without_quorum
+from sim.system.test_watches import far_away, follow, open_watches, serving_node, without_quorum
 
 READER = "client.watches.reader:WatchReader."
 SUBSCRIPTION = "client.watches.subscription:Subscription."
+POLLS = "client.watches.polls:Polls."
+BACKLOG = "client.watches.backlog:Backlog."
 PAGES = "core.watch.pages:Pages."
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 rules = Rules()
@@ -104,6 +108,35 @@ def test_a_value_that_returns_is_delivered_although_the_node_takes_it_for_a_rene
                     server.node.watches._hub.on_hints = server.node.driver.on_hints = lambda _: None  # No standby.
                 await writer.put("p/k", "a", ttl=1000)
             await all_current(stage, [copy], 0.5, b"p/k", b"a")
+
+    run(script, prefer=0)
+
+
+@rules.catches(
+    "W13",
+    "a doubt without a connection is dropped",
+    POLLS + "doubt",
+    "link.connection is not None and",
+    "link.connection is None or",
+)
+def test_a_value_that_returns_is_delivered_although_the_connection_was_down_when_the_client_read_another():
+    async def script(stage, kv):
+        async with stage.through(2) as writer, kv.watch(prefix="p/", skip_renewals=True) as watch:
+            await watch.first_state()
+            await asyncio.sleep(0.2)
+            watch._reader._subscription._standby.close()
+            with stage.paused(1):  # One batch brings both keys. The watch sends no poll while an event waits.
+                await writer.put("p/k", "a", ttl=1000)
+                await writer.put("p/other", "")
+            await asyncio.sleep(0.2)
+            assert len(watch._reader.backlog) == 2
+            await writer.put("p/k", "b", ttl=1000)
+            with stage.cut_link(1, None):
+                (link := watch._reader._polls.link).connection.close()
+                assert (await watch.next()).value == b"b"
+                await writer.put("p/k", "a", ttl=1000)
+            await stage.until(lambda: link.usable)
+            assert await follow(watch, {}, 5) == {b"p/k": b"a", b"p/other": b""}
 
     run(script, prefer=0)
 
@@ -312,7 +345,7 @@ def test_a_watch_that_joins_another_is_not_sent_back_in_time_by_its_poll():
     async def script(stage, kv):
         async def delay(waits):
             batch = await next_batch(waits)
-            await asyncio.sleep(0.5 if batch.items else 0)
+            await asyncio.sleep(0.5 if any(value for _, value, _, _ in batch.items) else 0)
             return batch
 
         await kv.put("p/first", "")
