@@ -150,7 +150,7 @@ class WatchReader:
         # The application's pace.
         self._paced_until = -math.inf
         """When the scan in progress becomes overdue. The time that its polls take is not counted."""
-        self._reread_at = -math.inf
+        self._reread_at = self._postponed_read_at = -math.inf
         self._waiters: dict[asyncio.Future[None], bool] = {}
         """The application's waits, and whether each is for the whole first state."""
         self._was_impatient = False
@@ -351,6 +351,14 @@ class WatchReader:
     def _is_left_behind(self) -> bool:
         return len(self._inbox) > 1
 
+    @property
+    def _is_starving(self) -> bool:
+        """Whether postponed keys wait for a slow application. They are read only once no event is left (W8).
+
+        A watch that keeps up with them goes on taking values from its polls, or it would never stop reading keys.
+        """
+        return self.backlog.has_postponed and self._machine.monotonic() > self._postponed_read_at + _FRESH_S
+
     async def _run(self) -> None:
         while True:
             may_rest = await self._step()
@@ -368,7 +376,7 @@ class WatchReader:
         backlog, wants_all = self.backlog, self._wants_first_state
         is_applications_turn = self._is_asked and self._machine.monotonic() > self._reread_at + _FRESH_S
         if self._is_left_behind:
-            self._apply(Values.REPLACING if backlog.is_full else Values.KEPT, has_waited=True)
+            self._apply(Values.REPLACING if backlog.is_full or self._is_starving else Values.KEPT, has_waited=True)
         elif self._is_scan_overdue and not (wants_all or self._is_drained or is_applications_turn):
             await self._poll(is_ahead=True)
         elif backlog and not wants_all:
@@ -518,6 +526,7 @@ class WatchReader:
         sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, BATCH_BYTES)
         items = await self._read(keys)
         self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
+        self._postponed_read_at = self._machine.monotonic()
         if len(items) < len(keys):
             self.ask_for_scan()
         self._record_reads(bool(items), sent_at)

@@ -311,6 +311,53 @@ def test_a_watch_that_takes_no_events_delays_no_other_and_holds_one_batch():
     run(script)
 
 
+@rules.catches("W14", "new events pass postponed keys", READER + "_step", " or self._is_starving", "")
+def test_a_slow_watch_gets_its_postponed_keys_although_another_keeps_polling_for_busy_ones():
+    async def script(stage, kv):
+        async def write():
+            while True:
+                await kv.put_many({f"p/busy/{number}": "v" for number in range(3)})
+                await asyncio.sleep(0.05)
+
+        Copy(kv)
+        async with kv.watch(prefix="p/") as slow:
+            await asyncio.sleep(0.1)
+            for key in "p/first", "p/second", "p/postponed":
+                await kv.put(key, bytes(BATCH_BYTES // 2))
+                await asyncio.sleep(0.1)
+            writing, keys = asyncio.create_task(write()), []
+            for _ in range(20):
+                keys.append((await slow.next()).key)
+                await asyncio.sleep(0.2)
+            writing.cancel()
+            assert b"p/postponed" in keys
+
+    run(script)
+
+
+@rules.catches("W14", "postponed keys cause more", READER + "_is_starving", "self._postponed_read_at", "-math.inf")
+def test_a_fast_watch_stops_reading_keys_although_another_polls_during_each_read():
+    async def script(stage, kv):
+        async def call(request, timeout):
+            calls.append(request)
+            await asyncio.sleep(0.1)
+            return await working_call(request, timeout)
+
+        copies, calls = [Copy(kv), Copy(kv)], []
+        await asyncio.sleep(0.1)
+        close_standby(copies[0])
+        working_call, kv._call = kv._call, call
+        copies[1].watch._reader.backlog._postponed.update(dict.fromkeys([b"p/x", b"p/y"], 2 * BATCH_BYTES))
+        async with stage.connect() as writer:
+            for number in range(50):
+                await writer.put(f"p/{number}", "v")
+                await asyncio.sleep(0.02)
+        await all_current(stage, copies, 1, b"p/49", b"v")
+        assert len(calls) == 2
+
+    run(script)
+
+
 @rules.catches(
     "W14", "a watch moves without comparing", READER + "_choose_subscription", "self.backlog.postpone_differences", "id"
 )
