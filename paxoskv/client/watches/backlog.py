@@ -205,6 +205,11 @@ class Backlog:
             for key in sorted(versions.keys() & overtaken):
                 self._postponed.setdefault(key, 0)
                 self._view.postpone(key)
+        if self._postponed and not may_be_older:
+            # Otherwise a watch that takes no events would keep the name of every key that comes and goes.
+            for key, _, version, _ in batch.items:
+                if not version and key not in versions and key not in overtaken:
+                    self._postponed.pop(key, None)
         if self._missed:
             self._missed = {each[0]: each for each in self.lacking(self._missed.values())}
         if self._first_state is None and self._view.is_complete and not self._postponed:

@@ -358,6 +358,23 @@ def test_a_fast_watch_stops_reading_keys_although_another_polls_during_each_read
     run(script)
 
 
+@rules.catches("W14", "deleted keys stay postponed", BACKLOG + "add", "if self._postponed and", "if False and")
+def test_a_watch_that_takes_no_events_forgets_the_keys_that_come_and_go():
+    async def script(stage, kv):
+        Copy(kv)
+        async with kv.watch(prefix="p/") as slow:
+            await asyncio.sleep(0.1)
+            await kv.put("p/large", bytes(BATCH_BYTES))
+            for number in range(20):
+                await kv.put(f"p/{number}", "v")
+                await asyncio.sleep(0.02)
+                await kv.delete(f"p/{number}")
+                await asyncio.sleep(0.02)
+            assert len(slow._reader.backlog._postponed) <= 1
+
+    run(script)
+
+
 @rules.catches(
     "W14", "a watch moves without comparing", READER + "_choose_subscription", "self.backlog.postpone_differences", "id"
 )
