@@ -162,9 +162,9 @@ class WatchReader:
         self._taken = 0
         """Events taken since their keys were last read again on demand."""
         self._alarm: asyncio.Future[None] | None = None
-        self.task = owner._background.start(self._run())
-        self.task.add_done_callback(self._on_done)
         self._subscription = Subscription(owner, shared, topic, self)
+        self.task = owner._background.start(self._run())  # Last, because an eager task runs at once.
+        self.task.add_done_callback(self._on_done)
 
     @property
     def _polls(self) -> Polls:

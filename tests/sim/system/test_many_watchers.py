@@ -375,6 +375,32 @@ def test_a_watch_that_takes_no_events_forgets_the_keys_that_come_and_go():
     run(script)
 
 
+def test_a_watch_starts_on_a_loop_that_runs_tasks_eagerly():
+    """Python 3.11 has no `asyncio.eager_task_factory`, so the test takes the task's first step itself."""
+
+    async def script(stage, kv):
+        def start(work):
+            if work.__qualname__ != "WatchReader._run":
+                return working_start(work)
+            awaited = work.send(None)
+
+            @types.coroutine
+            def resume():
+                yield awaited
+                yield from work.__await__()
+
+            async def finish():
+                await resume()
+
+            return working_start(finish())
+
+        working_start, kv._background.start = kv._background.start, start
+        async with kv.watch("k") as watch:
+            assert await watch.next(1)
+
+    run(script)
+
+
 @rules.catches(
     "W14", "a watch moves without comparing", READER + "_choose_subscription", "self.backlog.postpone_differences", "id"
 )
