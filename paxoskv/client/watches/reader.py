@@ -422,12 +422,14 @@ class WatchReader:
     @property
     def _must_start_over(self) -> bool:
         """Whether the watch needs a scan, or an answer that the others in its subscription will not ask for."""
+        if self._polls.is_scanning:
+            return False  # The next page comes soon, and a scan always runs to its end (W5).
         if self._needs_scan:
-            return not self._polls.is_scanning
-        poll, is_shared = self._oldest, len(self._subscription.members) > 1
-        return (
-            is_shared and poll is not None and poll.outcome is None and poll.waits and self._follows_gap(poll.sent_at)
-        )
+            return True
+        poll = self._oldest
+        if poll is None or poll.outcome is not None or not self._subscription.has_been_shared:
+            return False
+        return poll.waits and self._follows_gap(poll.sent_at)
 
     def _move_to(self, subscription: Subscription) -> None:
         subscription.members[self] = None
@@ -445,6 +447,7 @@ class WatchReader:
         elif (found := self._subscription.find_another(self)) is not None:
             # That subscription's node sends what its members lack. Whatever else this watch lacks, it reads itself.
             self.backlog.postpone_differences(found[1].backlog)
+            found[0].has_been_shared = True
             self._move_to(found[0])
 
     async def _wait_for_poll(self, poll: SharedPoll, is_ahead: bool) -> None:

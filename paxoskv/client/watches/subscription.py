@@ -82,6 +82,8 @@ class Subscription:
         self.members = {member: None}
         self.polls = Polls(owner._router, topic)
         self.in_flight: SharedPoll | None = None
+        self.has_been_shared = False
+        """Whether a member has ever joined. The poll in flight may then be that of a member that has left."""
         self._topic, self._shared, self._background = topic, shared, owner._background
         self._machine = current_machine()
         self._task: asyncio.Task[None] | None = None

@@ -375,6 +375,32 @@ def test_a_watch_that_takes_no_events_forgets_the_keys_that_come_and_go():
     run(script)
 
 
+@rules.catches(
+    "W14",
+    "the last member waits for another's poll",
+    READER + "_must_start_over",
+    "not self._subscription.has_been_shared",
+    "len(self._subscription.members) == 1",
+)
+def test_a_watch_becomes_current_again_although_it_is_left_with_the_poll_of_a_closed_one():
+    async def script(stage, kv):
+        async def fail(request, timeout):
+            raise Unavailable("no quorum")
+
+        copy = Copy(kv)
+        async with kv.watch(prefix="p/") as slow:
+            await asyncio.sleep(0.1)
+            await kv.put("p/k", "v")
+            kv._call = fail
+            await stage.until(lambda: slow.error)
+            del kv._call
+            await copy.watch.aclose()
+            assert (await slow.next()).value == b"v"
+            await stage.until(lambda: slow.is_current, within_s=5)
+
+    run(script)
+
+
 def test_a_watch_starts_on_a_loop_that_runs_tasks_eagerly():
     """Python 3.11 has no `asyncio.eager_task_factory`, so the test takes the task's first step itself."""
 
