@@ -5,11 +5,11 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import new_cluster
-from compat.release import SECOND
+from compat.release import SECOND, SEVENTH
 
 
-@pytest.mark.parametrize("commit", [SECOND])
-def test_a_watch_outlasts_the_upgrade_of_its_node(release, tmp_path):
+@pytest.mark.parametrize("commit", [SECOND, SEVENTH])
+def test_a_watch_outlasts_the_upgrade_of_its_node(release, commit, tmp_path):
     with (
         release.running(new_cluster(tmp_path, "paxos", nodes=1)) as cluster,
         paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv,
@@ -26,4 +26,4 @@ def test_a_watch_outlasts_the_upgrade_of_its_node(release, tmp_path):
             kv.delete(key)
             assert watch.next(30) == (key, None, 0)
             eventually(lambda: watch.is_current)
-            assert link.has_plain_watches == is_released
+            assert link.has_plain_watches == (is_released and commit == SECOND)
