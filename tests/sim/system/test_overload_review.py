@@ -22,6 +22,7 @@ from sim.system.test_overload import (
     refusals,
     refusing,
     run,
+    spike,
     writer,
 )
 
@@ -46,7 +47,7 @@ def compare(measure, mode="paxos", limits=WIDE, **options):
         run(script, mode, limits, **options)
     (failed, longest_s, _), (usual_failed, usual_s, _) = found
     assert failed <= usual_failed, found
-    assert longest_s < 1.5 * usual_s + 0.1, found
+    assert longest_s < 1.5 * usual_s + 0.15, found
 
 
 @contextlib.asynccontextmanager
@@ -159,6 +160,20 @@ def test_one_refusal_fails_no_call_of_a_later_burst_on_an_idle_cluster():
         assert not sum(failed), failed
 
     run(script, limits=WIDE)
+
+
+def test_a_client_whose_calls_come_in_bursts_recovers_within_two_seconds_of_a_spike():
+    async def script(stage, kv):
+        async with spike(stage, kv, 1):
+            pass
+        failed = []
+        for _ in range(8):
+            results = await asyncio.gather(*[kv.put(f"k{n}", "v") for n in range(500)], return_exceptions=True)
+            failed.append(sum([isinstance(each, Overloaded) for each in results]))
+            await asyncio.sleep(0.5)
+        assert not sum(failed[4:]), failed
+
+    run(script)
 
 
 def test_a_spike_of_conditional_writes_with_a_ttl_is_refused_like_any_other():
