@@ -23,6 +23,7 @@ from sim.system.test_overload import (
     refusing,
     run,
     spike,
+    unthrottled,
     writer,
 )
 
@@ -172,6 +173,22 @@ def test_a_client_whose_calls_come_in_bursts_recovers_within_two_seconds_of_a_sp
             failed.append(sum([isinstance(each, Overloaded) for each in results]))
             await asyncio.sleep(0.5)
         assert not sum(failed[4:]), failed
+
+    run(script)
+
+
+def test_shedding_ends_after_a_spike_although_light_bursts_go_on():
+    async def script(stage, kv):
+        async with stage.through(1) as client:
+            async with spike(stage, unthrottled(client), 1):
+                pass
+            refused = []
+            for _ in range(12):
+                before = refusals(stage)
+                await asyncio.gather(*[client.put(f"k{n}", "v") for n in range(500)], return_exceptions=True)
+                refused.append(refusals(stage) - before)
+                await asyncio.sleep(1)
+        assert not sum(refused[2:]), str(refused)
 
     run(script)
 
