@@ -80,6 +80,8 @@ _SAMPLES: Final = 4
 _RATE_S: Final = 0.5
 """The period over which an open lane measures its throughput."""
 _WINDOW_MIN: Final = 8.0
+_BACKLOG_MIN: Final = 32
+"""Fewer overdue requests limit no lane. They may all be waiting for one key or for another shard."""
 _BURST: Final = 512.0
 """An open lane starts this many requests without a result, or as many as it has lately served within its target. A
 node that suddenly gets another one's clients would otherwise start their whole backlog before any of it is overdue."""
@@ -99,6 +101,8 @@ _GROWING_INTERVALS: Final = 4
 """Shedding begins when the queue has grown in this many intervals more than not. A burst arrives in fewer."""
 _GROWTH: Final = 1.1
 """A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
+_GROWTH_MIN: Final = 2
+"""And by this many requests. With large values, an interval has so few results that one arrival more is chance."""
 _OPENING: Final = 1.25
 """While the window grows by this factor in an interval, the capacity has not been reached, whatever the queue does."""
 _SHEDDING_S: Final = 4.0
@@ -108,8 +112,8 @@ _SHEDDING_SHARE: Final = 0.05
 _SPARE_SHARE: Final = 0.1
 """A request does not start with less than this share of its timeout left, or less than two targets. It would probably
 end in doubt."""
-_EXEMPT_MAX: Final = 1024
-"""The exempt requests that a lane may have in flight. Further ones wait, so that they cannot cause an overload."""
+_EXEMPT_MIN: Final = 32
+"""A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
 
 
 class _Waiting:
@@ -259,7 +263,7 @@ class _Limit:
             return
         self.served_per_s = self.served / (now - self.interval_began_at)
         if self.refused or self.window <= _OPENING * self.interval_window:
-            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
+            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served + _GROWTH_MIN)
             is_growing = is_growing or self._is_too_long(now)
             count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
             self.growing_intervals = count
@@ -361,6 +365,8 @@ class Gate:
                 limit.waited_at = now
                 if is_sweep_due:
                     self._sweep(limit, now)
+            elif not limit.in_flight and now > limit.moved_at + _INTERVAL_S and limit.is_shedding:
+                self._open(limit, now)  # An idle lane is not overloaded, and its throughput says nothing.
             elif now > limit.waited_at + _CALM_S and not limit.is_shedding:
                 self._open(limit, now)
 
@@ -383,14 +389,14 @@ class Gate:
             self._lanes = {}
         self._placement = placement
 
-    def refuse_all(self, result: Result, now: float) -> None:
-        """Answer all waiting requests with a definite error."""
+    def refuse(self, result: Result, now: float, connection: object = None) -> None:
+        """Answer the waiting requests of one connection, or of all, with a definite error."""
         for limit in self._limits:
-            for queue in limit.queues.values():
-                for waiting in queue.requests:
-                    self._leave(queue, waiting, now)
-                    self._refused.append((waiting.operation, result))
-            limit.queues.clear()
+            for each in list(limit.queues) if connection is None else [connection]:
+                if (queue := limit.queues.pop(each, None)) is not None:
+                    for waiting in queue.requests:
+                        self._leave(queue, waiting, now)
+                        self._refused.append((waiting.operation, result))
 
     def idle_s(self, key: bytes, now: float) -> float | None:
         """Return the time since a queue that the key's writes or transactions wait in last moved, if there is one."""
@@ -422,15 +428,15 @@ class Gate:
             return
         lane.unanswered += count
         served = lane.rate * lane.target_for(watched)
-        is_overdue = now > watched.started_at + lane.target_for(watched, _OVERDUE_S)
+        is_overdue = lane.unanswered > _BACKLOG_MIN and now > watched.started_at + lane.target_for(watched, _OVERDUE_S)
         if is_overdue or lane.unanswered > max(served, _BURST):
             limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else _BURST), now)
             lane.watched, lane.limit, self.is_limiting = None, limit, True
             self._limits.append(limit)
 
     def _open(self, limit: _Limit, now: float) -> None:
-        limit.probe_rounds, limit.window = 0, _NEVER
-        self._take_turns(limit, now)
+        for queue in limit.queues.values():
+            self._end_waits(limit, queue, list(queue.requests), now)
         limit.lane.limit = None
         self._limits.remove(limit)
         self.is_limiting = bool(self._limits)
@@ -443,7 +449,7 @@ class Gate:
             return
         limit.arrived += 1
         queue = limit.queues.get(connection)
-        if is_exempt and len(limit.exempt) < _EXEMPT_MAX:
+        if is_exempt and len(limit.exempt) < max(limit.window, _EXEMPT_MIN):
             if queue is not None and operation.key in queue.keys:
                 self._start_earlier(limit, connection, operation.key, now)
             limit.exempt.add(operation)

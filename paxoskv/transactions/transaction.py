@@ -82,6 +82,8 @@ class Transaction:
     begins_hold: bool = False
     holds_only_if_needed: bool = False
     """See `core.transaction.Request`."""
+    ends_lock: bool = False
+    """It has the form in which HTTP callers renew or release a lock (Y3 in `core.gate`)."""
     remedy: str = _SPLIT
     """The advice in an error for a size limit."""
     hold_s: float = 0.0

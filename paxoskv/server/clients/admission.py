@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from paxoskv.core.gate import TICK_S, Answers, Gate
+from paxoskv.core.gate import REFUSED, TICK_S, Answers, Gate
 from paxoskv.core.operations import TRANSACTION, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.frontends.refusals import STOPPING
@@ -44,7 +44,8 @@ class Admission:
     def begin(self, transaction: Transaction, connection: object) -> None:
         """The same for a transaction."""
         operation, ends_hold = transaction.operation, bool(transaction.hold) and not transaction.begins_hold
-        if self.gate.admit_transaction(operation, connection, transaction.size, ends_hold, self._context.now()):
+        is_exempt = ends_hold or transaction.ends_lock
+        if self.gate.admit_transaction(operation, connection, transaction.size, is_exempt, self._context.now()):
             self._driver.begin(transaction)
         else:
             self._transactions[operation] = transaction
@@ -56,6 +57,10 @@ class Admission:
         self.gate.record_results(answers, self._context.now())
         if self.gate.is_limiting:
             self._advance()
+
+    def record_close(self, connection: object) -> None:
+        """Drop the waiting requests of a connection that has closed. Their timeout may be long."""
+        self.gate.refuse(REFUSED, self._context.now(), connection)
 
     def follow_map(self) -> None:
         """Take the node's new cluster map."""
@@ -84,7 +89,7 @@ class Admission:
     def _advance(self) -> None:
         context, driver, gate = self._context, self._driver, self.gate
         if driver.draining:
-            gate.refuse_all(STOPPING, context.now())
+            gate.refuse(STOPPING, context.now())
         gate.advance(context.now(), context.clocks.estimate_ms())
         operations: list[Operation] = []
         for operation in gate.take_started():

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from paxoskv.core import errors, transaction
 from paxoskv.core.context import TIME_UNKNOWN
-from paxoskv.core.operations import GET, KINDS, PUT, Operation
+from paxoskv.core.operations import DELETE, EXPIRE, GET, KINDS, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import is_well_formed
 from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Request
@@ -49,7 +49,10 @@ def admit_transaction(
         return refusal(errors.Unavailable, TIME_UNKNOWN)
     if request.expects_checks and not all([session.may_write(action.key) for action in request.actions]):
         request = replace(request, expects_checks=False)  # A reader must not be able to stall other readers (X29).
-    return program.build(operation, request, context.wall_ms(), value_bytes_max, shows_value)
+    built = program.build(operation, request, context.wall_ms(), value_bytes_max, shows_value)
+    if len(request.actions) == 2 and len(built.keys) == 1:
+        built.ends_lock = request.actions[0].kind == CHECK and request.actions[1].kind in (EXPIRE, DELETE)
+    return built
 
 
 def _check_request(operation: Operation, request: Request) -> str:

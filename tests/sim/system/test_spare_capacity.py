@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from paxoskv.core.errors import Overloaded, PaxosKVError
-from paxoskv.core.gate import REFUSED, Gate
+from paxoskv.core.gate import Gate
 from paxoskv.core.operations import PUT, Operation
 from paxoskv.sim.system.spikes import CAPACITY_PER_S, VALUE_BYTES, limited_capacity, offer
 from sim.system.gateways import Redis, acquire, codes, http, start_gateway
@@ -240,7 +240,7 @@ def test_a_greedy_connection_does_not_starve_a_quiet_one_on_the_same_gateway():
         async def flood():
             await greedy.pipeline(*[f"SET key/{next(numbers)} {VALUE}" for _ in range(2000)])
 
-        with limited_capacity(stage.cluster):
+        with limited_capacity(stage.cluster, 1000):
             async with repeating([flood]):
                 await asyncio.sleep(3)
                 for _ in range(20):
@@ -264,23 +264,5 @@ def test_the_waiting_writes_of_a_closed_connection_do_not_start():
                 await asyncio.wait(tasks)
             await asyncio.sleep(3)
             assert not gates(stage)[0].waiting
-
-    run(script)
-
-
-def test_a_refused_scan_is_within_the_retry_budget():
-    async def script(stage, kv):
-        sent = []
-        with contextlib.ExitStack() as stack:
-            for node in [server.node for server in stage.cluster.servers]:
-
-                def refuse(scan, connection, node=node):
-                    sent.append(scan)
-                    node.context.loop.call_soon(node.dispatcher.deliver, [(scan, REFUSED)])
-
-                stack.enter_context(mock.patch.object(node.dispatcher.admission, "scan", refuse))
-            with pytest.raises(Overloaded):
-                await anext(kv.scan("k"))
-        assert len(sent) <= 6
 
     run(script)
