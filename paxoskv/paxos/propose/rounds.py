@@ -29,6 +29,8 @@ _PROMISES_S_MAX = 10.0
 _ARRIVAL_S_MAX = 30.0
 # Maximum time to keep a chosen batch for a replica's slow commit. Handoff to the other replicas waits as long.
 _COMMIT_S_MAX = 2.0
+# This many unchosen batches count as one large batch: replicas that are behind need time, and copies would add to it.
+_BACKLOG_BATCHES: Final = 16
 
 _BATCH_FULL: Final = RareBranch("batch of proposals full", "paxos")
 
@@ -313,6 +315,7 @@ class Rounds:
         now = context.now
         finished = []
         votes = []
+        has_backlog = self._has_backlog()
         for number, batch in self.batches.items():
             if batch.wake > now:
                 continue
@@ -327,7 +330,7 @@ class Rounds:
             votes_again = may_vote and not batch.acks.has_vote(context.node)
             if votes_again and self._context.iteration_bytes > self._context.capacity.iteration_bytes:
                 continue  # Retried at the next tick.
-            is_large = batch.bytes > LARGE_BYTES
+            is_large = has_backlog or batch.bytes > LARGE_BYTES
             awaited = [node for node in lagging if node in context.up]
             lost = [
                 node for node in awaited if not self._detector.is_in_transit(node, batch.sent_to_at(node), is_large)
@@ -349,6 +352,11 @@ class Rounds:
         for message in votes:
             # The local acceptor drops requests under backpressure, so it needs retransmissions too.
             self._vote(message)
+
+    def _has_backlog(self) -> bool:
+        if len(self.batches) < _BACKLOG_BATCHES:
+            return False
+        return len([batch for batch in self.batches.values() if not batch.acks.has_quorum()]) >= _BACKLOG_BATCHES
 
     def _extend_wait(self, batch: ProposalBatch, lagging: list[int]) -> bool:
         """Reschedule a batch that has nothing to resend, if late replies are still useful. Returns whether they are."""
