@@ -73,6 +73,9 @@ _BASE_TIMES: Final = 2.0
 _FIRST_BASE_S: Final = 0.25
 """The base of a new lane. It allows for distant replicas. Only a probe takes the base above this, since an open lane
 would otherwise get used to a queue that grows slowly."""
+_BASE_RISE: Final = 4.0
+"""One probe raises the base at most by this factor, or to that of a new lane. Its result may be due to other nodes'
+requests. If the latency then stays above the target, another probe follows."""
 _BASE_PERIOD_S: Final = 2.0
 """An open lane's base is its mean latency over about this long. The minimum would be far too low for an uneven disk."""
 _SAMPLES: Final = 4
@@ -110,8 +113,8 @@ _SHEDDING_S: Final = 4.0
 _SHEDDING_SHARE: Final = 0.05
 """The share of its timeout for which a request may wait while the lane sheds."""
 _SPARE_SHARE: Final = 0.1
-"""A request does not start with less than this share of its timeout left, or less than two targets. It would probably
-end in doubt."""
+"""A request does not start with less than this share of its timeout left, or less than twice the target or the
+latest latency. It would probably end in doubt."""
 _EXEMPT_MIN: Final = 32
 """A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
 
@@ -193,6 +196,8 @@ class _Limit:
         """When the queues whose deadlines are not ordered were last searched."""
         self.served_at = -_NEVER
         """When a request last had a result other than an error."""
+        self.latency_s = 0.0
+        """The latency of that request."""
         self.moved_at = now
         """When a place in the window last became free."""
         self.probe_rounds = 0
@@ -221,7 +226,7 @@ class _Limit:
         timeout_s = waiting.operation.deadline - waiting.since
         patience_s = _SHEDDING_SHARE * timeout_s
         if not self.is_shedding:
-            spare_s = max(_SPARE_SHARE * timeout_s, 2 * self.lane.target_s(timeout_s))
+            spare_s = max(_SPARE_SHARE * timeout_s, 2 * max(self.lane.target_s(timeout_s), self.latency_s))
             patience_s = max(patience_s, timeout_s - spare_s)
         return not now - waiting.since > patience_s
 
@@ -232,7 +237,7 @@ class _Limit:
     def record_latency(self, operation: Operation, now: float) -> None:
         """Adapt the window, and advance the probe."""
         latency_s, target_s = now - operation.started_at, self.lane.target_for(operation)
-        self.served, self.served_at = self.served + 1, now
+        self.served, self.served_at, self.latency_s = self.served + 1, now, latency_s
         # Over one round, these steps take the window to the size at which the latency meets the target, but at most
         # double it. A small excess counts half, since the results of one round do not show the last change yet.
         if latency_s > target_s:
@@ -254,7 +259,9 @@ class _Limit:
 
     def _end_probe(self, latency_s: float) -> None:
         lane = self.lane
-        self.window, lane.base_s, lane.rate = max(self.window, lane.rate * latency_s), latency_s, 0.0
+        base_s = min(latency_s, max(_BASE_RISE * lane.base_s, _FIRST_BASE_S))
+        self.has_probed = base_s == latency_s
+        self.window, lane.base_s, lane.rate = max(self.window, lane.rate * base_s), base_s, 0.0
 
     def end_interval(self, now: float) -> None:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
@@ -399,12 +406,16 @@ class Gate:
                         self._refused.append((waiting.operation, result))
 
     def idle_s(self, key: bytes, now: float) -> float | None:
-        """Return the time since a queue that the key's writes or transactions wait in last moved, if there is one."""
-        if not self.waiting or (lanes := self._lanes.get(self._placement.replicas(key).old)) is None:
+        """Return for how long the queue of the key's writes or transactions has stood still, if there is one.
+
+        Clients hedge calls in a queue that stands still, and their copies compete for the same replicas. A saturated
+        lane gets its results in bursts, so a gap counts only beyond the target.
+        """
+        if not self.is_limiting or (lanes := self._lanes.get(self._placement.replicas(key).old)) is None:
             return None
-        limits = [lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit]
-        times = [limit.served_at for limit in limits if limit is not None and limit.queues]
-        return now - max(times) if times and max(times) > -_NEVER else None
+        limits = [limit for limit in (lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit) if limit is not None]
+        times = [each.served_at + each.lane.target_s(_NEVER) for each in limits if each.queues or each.is_shedding]
+        return max(now - max(times), 0.0) if times and max(times) > -_NEVER else None
 
     def longest_wait_s(self, now: float) -> float:
         """Return for how long the oldest waiting request has waited."""

@@ -57,4 +57,14 @@ def test_each_request_starts_or_is_refused_once_and_the_writes_of_a_key_keep_the
     assert all([order == sorted(order) for order in writes.values()])
 
 
+def test_a_new_map_starts_the_requests_of_a_lane_that_has_had_no_result():
+    gate = Gate(Capacity(), map_of(3))
+    for number in range(60):
+        gate.admit([Operation(PUT, b"%d" % number, deadline=60)], "connection", number / 10)
+    gate.take_started()
+    assert (waiting := gate.waiting)
+    gate.use_map(map_of(6), 6.0)
+    assert (len(gate.take_started()), gate.waiting) == (waiting, 0)
+
+
 test_mutant = rules.mutant_test()

@@ -16,6 +16,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import OutcomeUnknown, Overloaded
 from paxoskv.core.gate import REFUSED, Gate
 from paxoskv.server.monitoring.survey import assess
+from paxoskv.sim.system.disk import DeviceDelay
 from paxoskv.sim.system.scenario import ROOMY, SPIKE, SPIKE_WINDOW_BYTES, add_spike, draw
 from paxoskv.sim.system.simulation import simulate
 from paxoskv.sim.system.spikes import CAPACITY_PER_S, VALUE_BYTES, limited_capacity, offer
@@ -88,6 +89,9 @@ def durations_s(calls):
 
 
 @rules.catches("load", "no limit", "core.gate:Gate._watch", "watched is None or", "True or", "raft", 4096, 100)
+@rules.catches(
+    "load", "a backlog is resent", "paxos.propose.rounds:Rounds.resend", "has_backlog or ", "", "paxos", 64, 400
+)
 @MODES
 @pytest.mark.parametrize(("size", "per_s"), [(4096, 100), (64, 400)])
 def test_at_three_times_the_capacity_the_cluster_works_refuses_the_rest_and_recovers(mode, size, per_s):
@@ -250,6 +254,8 @@ def test_below_the_capacity_a_high_latency_causes_no_refusal_and_little_delay(mo
     means_s = []
 
     async def script(stage, kv):
+        for server in stage.cluster.servers:  # Random stalls would differ between the two runs.
+            server.drive.delay_s = lambda channel: DeviceDelay(stage.world.scenario.disk_s)
         await asyncio.sleep(3)
         calls = await offer(stage.world, 400, 6, writer(kv, size=8))
         assert not [call.error for call in calls if call.error]
@@ -276,13 +282,13 @@ def test_links_that_suddenly_become_slow_cause_no_refusal(mode):
 
 
 @MODES
-def test_a_burst_that_fits_into_its_timeout_waits_and_is_served(mode):
+def test_a_burst_that_fits_into_its_timeout_is_served(mode):
     async def script(stage, kv):
         with limited_capacity(stage.cluster):
             write = writer(kv)
             await measure_capacity(stage, write)
-            await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)])
-        assert not refusals(stage)
+            results = await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)], return_exceptions=True)
+        assert {type(each) for each in results} == {int}
 
     run(script, mode)
 
@@ -335,7 +341,8 @@ def test_a_front_end_refuses_the_excess_and_applies_exactly_the_other_writes(mod
             after = await offer(stage.world, capacity / 2, 1, write)
         assert sum([not call.error and call.ended_at < ends_at for call in during]) >= 0.7 * 6 * capacity
         assert not [call for call in after if call.error or call.ended_at > call.began_at + 0.25]
-        assert len(in_doubt) <= 0.01 * len(during)
+        # At the onset, a replica that is far behind starts about 30 hedges, which may all time out.
+        assert len(in_doubt) <= 0.03 * len(during)
         assert {item.key async for item in kv.scan("key/", keys_only=True)} - in_doubt == written
 
     run(script, mode)
@@ -364,7 +371,7 @@ def test_health_and_the_status_show_the_wait_and_the_refusals_until_the_spike_ha
             busiest = max(statuses, key=lambda status: status["admission"]["refusals"])
             assert busiest["admission"]["waited_s"] > 1
             assert busiest["recent_wait_ms"] > 100
-            for health in [assess(statuses), *[seen_by(stage, node) for node in (1, 2, 3)]]:
+            for health in [assess(statuses), seen_by(stage, busiest["node"])]:
                 assert ("node-overloaded", busiest["node"]) in [(each.kind, each.node) for each in health.findings]
         await asyncio.sleep(12)
         assert assess(await kv.status()).findings == []

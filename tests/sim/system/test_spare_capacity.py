@@ -10,7 +10,6 @@ import pytest
 
 from paxoskv.core.errors import Overloaded, PaxosKVError
 from paxoskv.core.gate import Gate
-from paxoskv.core.operations import PUT, Operation
 from paxoskv.sim.system.spikes import CAPACITY_PER_S, VALUE_BYTES, limited_capacity, offer
 from sim.system.gateways import Redis, acquire, codes, http, start_gateway
 from sim.system.test_overload import (
@@ -67,22 +66,6 @@ async def repeating(actions):
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
-
-
-def test_a_new_map_starts_the_requests_of_a_lane_that_has_had_no_result():
-    async def script(stage, kv):
-        context = stage.server(1).node.context
-        gate, writes = Gate(context.options.capacity, context.cluster_map), []
-        for number in range(20):
-            writes.append(Operation(PUT, b"%d" % number, b"", deadline=60))
-            gate.admit(writes[-1:], "connection", number / 10)
-        gate.take_started()
-        assert (waiting := gate.waiting)
-        with mock.patch("paxoskv.core.gate._layout_of", side_effect=[1, 2]):
-            gate.use_map(context.cluster_map, 2.0)
-        assert (len(gate.take_started()), gate.waiting) == (waiting, 0)
-
-    run(script)
 
 
 def test_writes_that_wait_for_a_locked_key_delay_no_write_of_another_key():
