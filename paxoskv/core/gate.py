@@ -113,8 +113,8 @@ _SHEDDING_S: Final = 4.0
 _SHEDDING_SHARE: Final = 0.05
 """The share of its timeout for which a request may wait while the lane sheds."""
 _SPARE_SHARE: Final = 0.1
-"""A request does not start with less than this share of its timeout left, or less than twice the target or the
-latest latency. It would probably end in doubt."""
+"""A request does not start with less than this share of its timeout left, or less than two targets. It would probably
+end in doubt."""
 _EXEMPT_MIN: Final = 32
 """A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
 
@@ -196,8 +196,6 @@ class _Limit:
         """When the queues whose deadlines are not ordered were last searched."""
         self.served_at = -_NEVER
         """When a request last had a result other than an error."""
-        self.latency_s = 0.0
-        """The latency of that request."""
         self.moved_at = now
         """When a place in the window last became free."""
         self.probe_rounds = 0
@@ -226,7 +224,7 @@ class _Limit:
         timeout_s = waiting.operation.deadline - waiting.since
         patience_s = _SHEDDING_SHARE * timeout_s
         if not self.is_shedding:
-            spare_s = max(_SPARE_SHARE * timeout_s, 2 * max(self.lane.target_s(timeout_s), self.latency_s))
+            spare_s = max(_SPARE_SHARE * timeout_s, 2 * self.lane.target_s(timeout_s))
             patience_s = max(patience_s, timeout_s - spare_s)
         return not now - waiting.since > patience_s
 
@@ -237,7 +235,7 @@ class _Limit:
     def record_latency(self, operation: Operation, now: float) -> None:
         """Adapt the window, and advance the probe."""
         latency_s, target_s = now - operation.started_at, self.lane.target_for(operation)
-        self.served, self.served_at, self.latency_s = self.served + 1, now, latency_s
+        self.served, self.served_at = self.served + 1, now
         # Over one round, these steps take the window to the size at which the latency meets the target, but at most
         # double it. A small excess counts half, since the results of one round do not show the last change yet.
         if latency_s > target_s:

@@ -311,7 +311,7 @@ def add_spike(scenario: Scenario) -> Scenario:
     rng, duration_s = random.Random(f"{scenario.seed} spike"), scenario.duration_s
     spike = Fault(SPIKE, duration_s * rng.random() / 2, duration_s, rng.getrandbits(32))
     faults = tuple(sorted([*scenario.faults, spike], key=lambda fault: fault.start_s))
-    return replace(scenario, faults=faults, **ROOMY | {"window_bytes": SPIKE_WINDOW_BYTES})
+    return replace(replace(scenario, **ROOMY), faults=faults, window_bytes=SPIKE_WINDOW_BYTES)
 
 
 def only_transactions(scenario: Scenario) -> Scenario:
