@@ -18,7 +18,7 @@ from paxoskv.client.client import Client
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
-from paxoskv.core.errors import NotReached
+from paxoskv.core.errors import NotReached, Overloaded
 from paxoskv.wire import backup as wire
 
 CALL_TIMEOUT_S: Final = 15.0
@@ -140,8 +140,8 @@ class Loader:
                 if isinstance(result, BaseException):
                     raise result
                 expired += result
-        except BaseException:  # A transfer that times out is cancelled.
-            if self._routes is routes:
+        except BaseException as error:  # A transfer that times out is cancelled.
+            if self._routes is routes and not isinstance(error, Overloaded):
                 self._routes = None
             self._window_bytes = _NARROW_WINDOW_BYTES
             self._part_keys = min(self._part_keys, (len(part) + 1) // 2)

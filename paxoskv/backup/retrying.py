@@ -28,4 +28,4 @@ async def with_retries(step: Callable[[], Awaitable[T]], last: Callable[[], Awai
             return await until_admitted(step, _REFUSED_S_MAX)
         except TRANSIENT:
             await asyncio.sleep(pause_s)
-    return await (last or step)()
+    return await until_admitted(last or step, _REFUSED_S_MAX)

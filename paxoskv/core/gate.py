@@ -115,6 +115,8 @@ _SHEDDING_SHARE: Final = 0.05
 _SPARE_SHARE: Final = 0.1
 """A request does not start with less than this share of its timeout left, or less than two targets. It would probably
 end in doubt."""
+_EXEMPT_BYTES_MAX: Final = 2048
+"""A larger write is no renewal of a lock, even if it has that form. It must not take a renewal's place."""
 _EXEMPT_MIN: Final = 32
 """A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
 
@@ -259,7 +261,9 @@ class _Limit:
         lane = self.lane
         base_s = min(latency_s, max(_BASE_RISE * lane.base_s, _FIRST_BASE_S))
         self.has_probed = base_s == latency_s
-        self.window, lane.base_s, lane.rate = max(self.window, lane.rate * base_s), base_s, 0.0
+        self.window, lane.base_s = max(self.window, lane.rate * base_s), base_s
+        if self.has_probed:
+            lane.rate = 0.0
 
     def end_interval(self, now: float) -> None:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
@@ -436,8 +440,10 @@ class Gate:
             lane.watched, lane.unanswered = operation, count
             return
         lane.unanswered += count
+        waited_s = now - watched.started_at
+        if is_overdue := lane.unanswered > _BACKLOG_MIN and waited_s > lane.target_for(watched, _OVERDUE_S):
+            lane.rate = min(lane.rate, lane.unanswered / waited_s)  # The earlier requests may have been far cheaper.
         served = lane.rate * lane.target_for(watched)
-        is_overdue = lane.unanswered > _BACKLOG_MIN and now > watched.started_at + lane.target_for(watched, _OVERDUE_S)
         if is_overdue or lane.unanswered > max(served, _BURST):
             limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else _BURST), now)
             lane.watched, lane.limit, self.is_limiting = None, limit, True
@@ -458,7 +464,7 @@ class Gate:
             return
         limit.arrived += 1
         queue = limit.queues.get(connection)
-        if is_exempt and len(limit.exempt) < max(limit.window, _EXEMPT_MIN):
+        if is_exempt and size <= _EXEMPT_BYTES_MAX and len(limit.exempt) < max(limit.window, _EXEMPT_MIN):
             if queue is not None and operation.key in queue.keys:
                 self._start_earlier(limit, connection, operation.key, now)
             limit.exempt.add(operation)

@@ -31,6 +31,8 @@ _ARRIVAL_S_MAX = 30.0
 _COMMIT_S_MAX = 2.0
 # This many unchosen batches count as one large batch: replicas that are behind need time, and copies would add to it.
 _BACKLOG_BATCHES: Final = 16
+# Older batches are resent in any case, because a process that keeps pausing completes no probe.
+_BACKLOG_S_MAX: Final = 2.0
 
 _BATCH_FULL: Final = RareBranch("batch of proposals full", "paxos")
 
@@ -330,13 +332,14 @@ class Rounds:
             votes_again = may_vote and not batch.acks.has_vote(context.node)
             if votes_again and self._context.iteration_bytes > self._context.capacity.iteration_bytes:
                 continue  # Retried at the next tick.
-            is_large = has_backlog or batch.bytes > LARGE_BYTES
+            is_large = batch.bytes > LARGE_BYTES or (has_backlog and now < batch.sent_at + _BACKLOG_S_MAX)
             awaited = [node for node in lagging if node in context.up]
             lost = [
                 node for node in awaited if not self._detector.is_in_transit(node, batch.sent_to_at(node), is_large)
             ]
             if is_large and awaited and not lost and not votes_again:
-                batch.wake = now  # Look at the probes again at the next tick.
+                # Look at the probes again soon. That would be costly for each batch of a backlog at every tick.
+                batch.wake = now if batch.bytes > LARGE_BYTES else now + context.timing.resend_s / 2
                 continue
             batch.attempt += 1
             batch.wake = now + context.timeout(context.timing.resend_s, batch.attempt)

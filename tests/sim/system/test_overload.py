@@ -90,7 +90,14 @@ def durations_s(calls):
 
 @rules.catches("load", "no limit", "core.gate:Gate._watch", "watched is None or", "True or", "raft", 4096, 100)
 @rules.catches(
-    "load", "a backlog is resent", "paxos.propose.rounds:Rounds.resend", "has_backlog or ", "", "paxos", 64, 400
+    "load",
+    "a backlog is resent",
+    "paxos.propose.rounds:Rounds.resend",
+    "(has_backlog and",
+    "(False and",
+    "paxos",
+    64,
+    400,
 )
 @MODES
 @pytest.mark.parametrize(("size", "per_s"), [(4096, 100), (64, 400)])

@@ -176,7 +176,7 @@ def test_shedding_ends_after_a_spike_although_light_bursts_go_on():
     run(script)
 
 
-def test_a_spike_of_conditional_writes_with_a_ttl_is_refused_like_any_other():
+def test_a_spike_of_conditional_writes_with_a_ttl_is_refused_like_any_other_and_costs_no_lock():
     async def script(stage, kv):
         versions = await kv.put_many({b"key/%d" % number: b"" for number in range(1800)})
         keys = enumerate(versions)
@@ -186,11 +186,24 @@ def test_a_spike_of_conditional_writes_with_a_ttl_is_refused_like_any_other():
             return kv.put(b"key/%d" % number, bytes(VALUE_BYTES), ttl=60, if_version=version)
 
         with limited_capacity(stage.cluster):
-            calls = await offer(stage.world, 3 * CAPACITY_PER_S, 6, write)
+            await offer(stage.world, CAPACITY_PER_S / 2, 3, lambda: kv.put("other", VALUE))
+            async with kv.lock("held", ttl=3):
+                calls = await offer(stage.world, 3 * CAPACITY_PER_S, 6, write)
         unknown = sum([not call.error.definite for call in calls if call.error])
         assert unknown <= 0.01 * len(calls), (unknown, sum([not call.error for call in calls]))
 
     run(script)
+
+
+def test_the_throughput_of_cheap_writes_does_not_size_the_window_of_costly_ones():
+    async def script(stage, kv):
+        await kv.put_many({b"key/%d" % number: b"" for number in range(1800)})
+        with limited_capacity(stage.cluster):
+            async with kv.lock("held", ttl=3):
+                await asyncio.sleep(1)
+                await offer(stage.world, 3 * CAPACITY_PER_S, 6, writer(kv))
+
+    run(script, "raft")
 
 
 @pytest.mark.usefixtures("_aiohttp_tasks_through_the_loop")
