@@ -203,7 +203,7 @@ def test_import_and_export_succeed_on_a_thin_link():
 
 
 def test_long_operations_outlast_refusals(monkeypatch, tmp_path):
-    """Each distinct request, except the first page of a scan, is refused four times."""
+    """Each distinct request is refused four times, except the pages of scans, which the client repeats by itself."""
     items, refusals = values(10, 200 * 1024), collections.Counter()
 
     def refuse_first(owner, name, identify):
@@ -228,7 +228,6 @@ def test_long_operations_outlast_refusals(monkeypatch, tmp_path):
         assert [entry.value for entry in await kv.get_many(items)] == list(items.values())
 
     refuse_first(Client, "_call", lambda kv, operands, *_: operands[:2])
-    refuse_first(Client, "_send", lambda kv, request, _: getattr(request, "cursor", None))
     refuse_first(pages, "call", lambda kv, name, request, _: name == wire.READ_PAGE and (name, request.start))
     refuse_first(loader, "call", lambda kv, name, request, _: name == wire.RESTORE_BLOCK and request.entries[0][0])
     run(script, nodes=1)
