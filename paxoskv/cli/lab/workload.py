@@ -107,8 +107,8 @@ _OPTIONS: Final = (
         type=Number(0),
         metavar="N",
         default=0.0,
-        help="Send N operations per second in an open loop, measuring latency from each scheduled time.  [default: "
-        "closed loop]",
+        help="Send N operations per second in an open loop, measuring latency from each scheduled time. Beyond 100,000 "
+        "in flight, they count as `not-sent`.  [default: closed loop]",
     ),
     click.option(
         "--seed",
