@@ -11,7 +11,7 @@ without load, the *base*. It is in one of these states:
     State       Begins when                                      Requests in flight   A request waits at most
     Open        Nothing has waited for a second                  Any number           -
     Limited     No result meets the target, or a burst has none  A window             Until it could barely finish
-    Shedding    The queue has kept growing for a second          The same             A twentieth of its timeout
+    Shedding    The queue has kept growing for 0.75 s            The same             A twentieth of its timeout
 
 An open lane looks only at one request of each batch, and at a few results. As in CoDel, the evidence of a queue is
 that *no* result is prompt: a contended key delays only some.
@@ -100,8 +100,10 @@ _STUCK_S: Final = 1.0
 """After this long without a result beyond the target, the requests in flight stop counting. They may all be waiting for
 one key, and must not block the others."""
 _INTERVAL_S: Final = 0.25
-_GROWING_INTERVALS: Final = 4
-"""Shedding begins when the queue has grown in this many intervals more than not. A burst arrives in fewer."""
+_GROWING_S: Final = 0.75
+"""Shedding begins when the queue has grown for this much longer than not. A burst arrives sooner."""
+_STALL_S: Final = 0.5
+"""A lane that has had no result for this long is stalled."""
 _GROWTH: Final = 1.1
 """A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
 _GROWTH_MIN: Final = 2
@@ -206,7 +208,7 @@ class _Limit:
         self.round_began_at = now
         self.is_shedding = False
         self.sheds_until = now
-        self.growing_intervals = 0
+        self.growing_s = 0.0
         self.interval_began_at = now
         self.interval_window = self.window
         """The window when the current interval began."""
@@ -266,18 +268,18 @@ class _Limit:
             lane.rate = 0.0
 
     def end_interval(self, now: float) -> None:
-        """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
+        """Judge whether the queue keeps growing. The backlog of a stall, in which nothing is served, does not count."""
         self.is_shedding = now < self.sheds_until
-        if now < self.interval_began_at + _INTERVAL_S or not self.served:
+        if (elapsed_s := now - self.interval_began_at) < _INTERVAL_S or now > self.served_at + _STALL_S:
             return
-        self.served_per_s = self.served / (now - self.interval_began_at)
+        if self.served:
+            self.served_per_s = self.served / elapsed_s
         if self.refused or self.window <= _OPENING * self.interval_window:
             is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served + _GROWTH_MIN)
-            is_growing = is_growing or self._is_too_long(now)
-            count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
-            self.growing_intervals = count
-            if count == _GROWING_INTERVALS or (self.is_shedding and self.refused):
-                self.sheds_until = now + _SHEDDING_S
+            step_s = min(elapsed_s, _GROWING_S / 2) * (1 if is_growing or self._is_too_long(now) else -1)
+            self.growing_s = min(max(self.growing_s + step_s, 0.0), _GROWING_S)
+            if self.growing_s == _GROWING_S or (self.is_shedding and self.refused):
+                self.is_shedding, self.sheds_until = True, now + _SHEDDING_S
         self.interval_began_at, self.interval_window = now, self.window
         self.arrived = self.served = self.refused = 0
 

@@ -80,7 +80,7 @@ def refusals(stage):
 def unthrottled(kv):
     """Let a client send every new call, as one of release 0.6.0 does."""
     for link in kv._router.links:
-        link.throttles = (mock.Mock(Throttle(), **{"is_full.return_value": False}),) * 2
+        link.throttles = (mock.Mock(Throttle(), **{"holds_back.return_value": False}),) * 2
     return kv
 
 
