@@ -162,6 +162,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.member }} uses at least 90% of its client connections.'
+      - alert: PaxoskvDiskDamaged
+        expr: group by (job, cluster, member) (paxoskv_finding{kind="disk-damaged"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.member }} has rejoined after damage to its files. Check its disk.'
       - alert: PaxoskvNodeIdsLow
         expr: group by (job, cluster) (paxoskv_finding{kind="node-ids-low"})
         for: 15m

@@ -1,4 +1,9 @@
-"""Builds a backup from the data directories of a cluster that has lost its quorum. The directories are only read."""
+"""Builds a backup from the data directories of a cluster that has lost its quorum. The directories are only read.
+
+A node that rejoins after damage moves its files into a subdirectory, and only then copies the keys. If the cluster
+fails in between, the subdirectory is still one of its replicas. So `--skip-damaged` reads such subdirectories too, and
+uses those whose node is still a member.
+"""
 
 import contextlib
 import os
@@ -21,7 +26,7 @@ from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import RESTORE_KEY, USERS_KEY
 from paxoskv.server.auth.user_store import has_seen_users
 from paxoskv.storage import errors
-from paxoskv.storage.directory import datafile, locking
+from paxoskv.storage.directory import damaged_files, datafile, locking
 from paxoskv.wire.backup import RestoreProgress
 from paxoskv.wire.security.users import UserTable
 
@@ -85,15 +90,30 @@ async def salvage(
 ) -> Salvaged:
     """Write the newest surviving value of every key to the new file `path`. Temporary copies are made beside it."""
     _check_unused(path)
-    _check_paths(directories, path, skips_damage)
+    given = {directory.resolve() for directory in directories}
+    kept = [each for directory in directories for each in _list_kept(directory) if each.resolve() not in given]
+    # A crash may have come before the successor had any files.
+    directories = [each for each in directories if not (skips_damage and _list_kept(each) and _is_vacated(each))]
+    _check_paths([*directories, *kept] if skips_damage else directories, path, skips_damage)
     try:
-        return await _salvage(directories, path, report, skips_damage)
+        return await _salvage(directories, kept, path, report, skips_damage)
     except StorageError as error:
         raise StorageError(str(error).replace(errors.RESTORE_OR_REPLACE, SKIP_DAMAGED)) from error
 
 
+def _list_kept(directory: Path) -> list[Path]:
+    """Return the subdirectories that hold a database from before a rejoin."""
+    with contextlib.suppress(OSError):  # Reading the directory itself reports this.
+        return [each for each in damaged_files.list_complete(directory) if not _is_vacated(each)]
+    return []
+
+
+def _is_vacated(directory: Path) -> bool:
+    return not any([damaged_files.locate(directory, name).exists() for name in (datafile.FILE, datafile.JOURNAL)])
+
+
 async def _salvage(
-    directories: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool
+    directories: Sequence[Path], kept: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool
 ) -> Salvaged:
     skipped: list[DamagedDirectory] = []
 
@@ -109,7 +129,7 @@ async def _salvage(
 
     async with contextlib.AsyncExitStack() as stack:
         locked, opened, survivors = [], [], []
-        for directory in directories:
+        for directory in [*directories, *kept] if skips_damage else directories:
             with skipping(directory, OSError):
                 stack.enter_context(locking.lock_for_reading(directory))
                 locked.append(directory)
@@ -142,6 +162,11 @@ async def _salvage(
                 survivors.append(survivor)
         if not survivors:
             raise StorageError(f"no directory is readable: {'; '.join(each.problems[0] for each in skipped)}")
+        newest = Merge(survivors, has_unreadable=False).newest.cluster_map
+        survivors = [each for each in survivors if each.directory not in kept or each.node in newest.ids]
+        for each in survivors:
+            if not skips_damage and newest.move and each.node in newest.move.joining and _list_kept(each.directory):
+                raise StorageError(f"{each.directory} has not finished its rejoin after damage. {SKIP_DAMAGED}")
         return await _write_backup(survivors, skipped, pieces, path, report)
 
 
@@ -156,12 +181,14 @@ def _check_paths(directories: Sequence[Path], path: Path, skips_damage: bool) ->
         if path.resolve().is_relative_to(directory.resolve()):
             raise ConfigurationError(f"{path} is inside {directory}, which must stay unchanged; write it elsewhere")
         try:
-            sizes = {name: (directory / name).stat().st_size for name in os.listdir(directory) if "paxoskv." in name}
+            names = [name for name in os.listdir(directory) if "paxoskv." in name]
+            paths = [damaged_files.locate(directory, name) for name in (*names, datafile.FILE, datafile.JOURNAL)]
+            sizes = {each.name: each.stat().st_size for each in paths if each.name in names or each.exists()}
         except OSError as error:
             if skips_damage:
                 continue
             raise ConfigurationError(f"{directory} cannot be read ({error.strerror}). {SKIP_DAMAGED}") from None
-        if datafile.FILE not in sizes and datafile.JOURNAL not in sizes:
+        if datafile.FILE not in sizes and datafile.JOURNAL not in sizes and not _list_kept(directory):
             raise ConfigurationError(f"{directory} is not a node's data directory: it has no {datafile.FILE}")
         if datafile.FILE not in sizes and not skips_damage:
             raise ConfigurationError(f"{directory} has lost its {datafile.FILE}. {SKIP_DAMAGED}")

@@ -35,7 +35,7 @@ from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
 from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
-from paxoskv.storage.directory import datafile, integrity, lost_votes
+from paxoskv.storage.directory import damaged_files, datafile, integrity, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
@@ -244,10 +244,11 @@ def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> Damage:
     for name in _FILES:
         # Opening the copy decides whether a missing file matters.
         with contextlib.suppress(FileNotFoundError):
+            source = damaged_files.locate(directory, name)
             if not skips_damage:
-                shutil.copyfile(directory / name, copy / name)
-            elif bad := _copy_readable_blocks(directory / name, copy / name):
-                damage.problems.append(f"{directory / name} has unreadable blocks: {len(bad):,}, from byte {bad[0]:,}")
+                shutil.copyfile(source, copy / name)
+            elif bad := _copy_readable_blocks(source, copy / name):
+                damage.problems.append(f"{source} has unreadable blocks: {len(bad):,}, from byte {bad[0]:,}")
                 # Zeros in a database page break its B-tree or a checksum. In a log they can pass for its end.
                 damage.has_unnamed_records |= name not in (datafile.FILE, datafile.JOURNAL)
                 damage.has_lost_changes |= name == datafile.JOURNAL

@@ -1,6 +1,11 @@
 """The errors with which any part of a node reports that the node's own disk has lost votes, or is damaged."""
 
+from typing import Final
+
 from paxoskv.core.errors import StorageError
+
+REJOINS_MAX: Final = 3
+"""How often one directory rejoins after damage (V6). Each rejoin uses up a node id, and the disk is evidently bad."""
 
 
 class LostVotes(StorageError):

@@ -1,7 +1,12 @@
-"""Checkpoints: save the key filter, write dirty records to storage in slices, then truncate the journal."""
+"""Checkpoints: save the key filter, write dirty records to storage in slices, then truncate the journal.
+
+One damaged record in the live journal costs a node its whole directory, because nothing says which votes it held. A
+small store would live in its journal for good, so checkpoints also follow the clock and end a clean stop (J1).
+"""
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxoskv.core.engine import Persistence
@@ -14,6 +19,16 @@ from paxoskv.storage.contract import Storage
 _DEFAULTS: Final = Capacity()
 # How soon a start notices that its checkpoint is waiting for disk space.
 _FULL_CHECK_S: Final = 0.05
+INTERVAL_S: Final = 60.0
+"""The time between a node's turns to take a checkpoint."""
+REST_S: Final = INTERVAL_S / 2
+"""A node skips a turn this soon after its start or another checkpoint, so that a busy node does no extra work."""
+
+
+def time_until_turn(node: int, members: Sequence[int], cluster_time_s: float) -> float:
+    """Return the seconds until a node's next turn. The members' turns are evenly spaced over the interval."""
+    offset_s = INTERVAL_S * sum([member < node for member in members]) / max(len(members), 1)
+    return (offset_s - cluster_time_s) % INTERVAL_S
 
 
 def slice_limits(
@@ -35,6 +50,9 @@ class Checkpointer:
         self, context: NodeContext, storage: Storage, engine: Persistence[Any], wake: Callable[[], None]
     ) -> None:
         self.running = False
+        """Stays set if a checkpoint is cancelled. Its slice is then neither dirty nor saved, so no trim may follow."""
+        self.task: asyncio.Task[None] | None = None
+        """The latest checkpoint."""
         self.stall = WriteStall(context.options.capacity)
         """Holds back client writes while checkpoints are behind."""
         self.key_lister = KeyLister(context, storage, engine, self.checkpoint_now)
@@ -43,6 +61,7 @@ class Checkpointer:
         self._engine = engine
         self._wake = wake
         self._committed = 0
+        self._began_at = context.now()
         self._is_starting = False
         """Whether the start is waiting for the checkpoint. The driver must not run yet, and no commit competes."""
         self._waiting: list[asyncio.Event] = []
@@ -51,7 +70,8 @@ class Checkpointer:
     def record_commit(self, sequence: int) -> None:
         """Note that the journal is durable up to `sequence`."""
         self._committed = sequence
-        self.start_if_needed()
+        if not self._context.stopped:
+            self.start_if_needed()
 
     async def checkpoint_now(self) -> None:
         """Wait for a checkpoint that begins after this call."""
@@ -59,6 +79,26 @@ class Checkpointer:
         self._waiting.append(done)
         self.start_if_needed()
         await done.wait()
+
+    async def keep_journal_short(self) -> None:
+        """Take a checkpoint at each turn at which the journal has live records (J1). Runs until cancelled."""
+        context = self._context
+        while True:
+            await asyncio.sleep(REST_S)
+            await asyncio.sleep(time_until_turn(context.id, context.cluster_map.ids, context.wall_ms() / 1000))
+            if self._storage.journal_bytes and not self.running and context.now() >= self._began_at + REST_S:
+                self._start()
+
+    async def empty_journal(self, timeout_s: float) -> None:
+        """Take the checkpoints of a node that has stopped (J1). What they do not cover in time is replayed later."""
+        assert self._context.stopped
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                # The last rows may be committed only during the first checkpoint.
+                while timeout_s > 0 and self._storage.journal_bytes and not self._storage.disk_full:
+                    await self.checkpoint_now()
+                    if not self._engine.may_trim:
+                        return
 
     async def remove_old_journal(self) -> None:
         """Take a checkpoint between the replay and the driver's start. Raises StorageError.
@@ -70,7 +110,7 @@ class Checkpointer:
         context.log.info("removing the old journal", reason="an earlier release has written it")
         self.running = self._is_starting = True
         # Not `spawn`: until recovery has ended, nothing would end the node on an error, or cancel the task.
-        task = context.loop.create_task(self._checkpoint())
+        task = self.task = context.loop.create_task(self._checkpoint())
         try:
             while not task.done() and not self._storage.disk_full:
                 await asyncio.wait([task], timeout=_FULL_CHECK_S)
@@ -93,13 +133,16 @@ class Checkpointer:
             or self._engine.wants_checkpoint
             or self._waiting
         ):
-            self.running = True
-            self._context.spawn(self._checkpoint())
+            self._start()
+
+    def _start(self) -> None:
+        self.running = True
+        self.task = self._context.spawn(self._checkpoint())
 
     def _next_slice_limits(self) -> tuple[int, int]:
         options = self._context.options
-        if self._is_starting:
-            # Many records shorten the start. Many bytes would only need a larger WAL, for which there may be no space.
+        if self._is_starting or self._context.stopped:
+            # Many records shorten the wait. Many bytes would only need a larger WAL, for which there may be no space.
             return options.capacity.large_checkpoint_slice[0], options.capacity.checkpoint_slice[1]
         return slice_limits(
             self._storage.journal_bytes, options.journal_bytes, self._engine.wants_checkpoint, options.capacity
@@ -107,11 +150,11 @@ class Checkpointer:
 
     async def _checkpoint(self) -> None:
         context, storage, engine = self._context, self._storage, self._engine
-        started = context.now()
+        started = self._began_at = context.now()
         waiting, self._waiting = self._waiting, []
         boundary = storage.boundary()
         count = engine.begin_checkpoint(self._committed)
-        if not self._is_starting:
+        if not (self._is_starting or context.stopped):
             self.key_lister.start_if_needed()
         for _ in iter(engine.order_checkpoint, False):
             await asyncio.sleep(0)

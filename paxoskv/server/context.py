@@ -106,9 +106,10 @@ class NodeContext:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.loop.call_exception_handler({"message": TASK_FAILED, "exception": error})
 
-    async def stop(self) -> None:
-        """Cancel all background tasks and wait for them."""
+    async def stop(self, spared: asyncio.Task[None] | None = None) -> None:
+        """Cancel all background tasks but `spared`, and wait for them."""
         self.stopped = True
-        for task in list(self._tasks):
+        tasks = [task for task in self._tasks if task is not spared]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -127,6 +127,7 @@ class Node:
         self.context.spawn(self.monitor.run())
         self.context.spawn(self._reconciler.run())
         self.context.spawn(keep_scrubbing(self.context, self._storage))
+        self.context.spawn(self.driver.checkpointer.keep_journal_short())
         self.driver.start()
 
     def _release_clients(self) -> None:
@@ -143,12 +144,19 @@ class Node:
         await self.clients.wait_disconnected()
         return self.driver.operations_in_flight()
 
-    async def stop(self) -> None:
-        """Cancel the background tasks and close all connections. Later input is ignored."""
-        await self.context.stop()
+    async def stop(self, checkpoint_s: float = 0.0) -> None:
+        """Cancel the background tasks and close all connections. Later input is ignored.
+
+        Then spend up to `checkpoint_s` on emptying the journal. No client or peer waits for this node by then.
+        """
+        checkpointer = self.driver.checkpointer
+        await self.context.stop(spared=checkpointer.task)
         self.driver.cancel_timer()
         self.peers.close()
         await self.clients.close()
+        await self.peers.store_last_sightings()
+        await checkpointer.empty_journal(checkpoint_s)
+        await self.context.stop()
 
     # Events.
 

@@ -19,11 +19,13 @@ PAUSE_S: Final = 1.0
 async def keep_scrubbing(context: NodeContext, storage: Storage) -> None:
     """Scrub until cancelled. Raises Damaged, or StorageError if the disk cannot be read."""
     began, read_disk_at = context.now(), -math.inf
+    # (J2) A Paxos node has every journaled change in memory, and its next checkpoint makes a damaged record harmless.
+    reads_journal = context.config.mode != "paxos"
     while True:
         await asyncio.sleep(max(began + INTERVAL_S - context.now(), PAUSE_S))
         began = context.now()
         if reads_disk := began >= read_disk_at + DISK_INTERVAL_S:
             read_disk_at = began
-        await storage.scrub(partial(asyncio.sleep, PAUSE_S), reads_disk)
+        await storage.scrub(partial(asyncio.sleep, PAUSE_S), reads_disk, reads_journal)
         context.vitals.scrubbed_at = context.wall_ms() / 1000
         context.log.debug("scrubbed", seconds=context.now() - began, read_disk=reads_disk)

@@ -124,9 +124,9 @@ class MemoryDisk:
         if self.has_hidden_keys:
             raise errors.damaged(_DATABASE, totals.MISMATCH)
 
-    def verify(self, reads_rows: bool) -> None:
+    def verify(self, reads_rows: bool, reads_journal: bool = True) -> None:
         """Raise Damaged for what every start finds, and with `reads_rows` for any damage."""
-        if self.bad_journal_row > self.trimmed:
+        if reads_journal and self.bad_journal_row > self.trimmed:
             raise errors.damaged(_JOURNAL, f"its record {self.bad_journal_row} cannot be read")
         self.verify_index()
         self.verify_rows(self.records if reads_rows else [totals.ENGINE_KEY])
@@ -289,9 +289,11 @@ class MemoryStorage:
                 size += len(key) + len(record)
         return found, None
 
-    async def scrub(self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False) -> None:
+    async def scrub(
+        self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False, reads_journal: bool = True
+    ) -> None:
         await self._until(lambda: not self._stalled)
-        self._alive().verify(reads_rows=True)
+        self._alive().verify(reads_rows=True, reads_journal=reads_journal)
 
     async def verify_index(self) -> None:
         await self._until(lambda: not self._stalled)
@@ -378,6 +380,10 @@ class MemoryStorage:
     def has_old_journal(self) -> bool:
         disk = self._alive()
         return disk.trimmed < disk.old_journal_end
+
+    @property
+    def replaced_record(self) -> int:
+        return 0
 
     @property
     def changing_s(self) -> float:

@@ -64,6 +64,11 @@ class Storage(Protocol):
         ...
 
     @property
+    def replaced_record(self) -> int:
+        """The id of the trimmed journal record that this start could not read and has replaced (J3), or 0."""
+        ...
+
+    @property
     def changing_s(self) -> float:
         """The age in seconds of the oldest write in flight, or of overdue work that holds up writes. Otherwise 0.0."""
         ...
@@ -121,10 +126,13 @@ class Storage(Protocol):
         """
         ...
 
-    async def scrub(self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False) -> None:
-        """Verify the metadata, the untrimmed journal, the index and the rows, and await `pause` between short steps.
+    async def scrub(
+        self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False, reads_journal: bool = True
+    ) -> None:
+        """Verify the metadata, the index and the rows, and await `pause` between short steps.
 
-        With `reads_disk`, this also finds damage that the operating system's cache hides.
+        With `reads_disk`, this also finds damage that the operating system's cache hides. With `reads_journal`, it
+        verifies the untrimmed journal too.
         Like every read, this raises Damaged only for what a repeated read confirms, and otherwise StorageError.
         """
 

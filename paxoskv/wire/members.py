@@ -167,7 +167,8 @@ class JoinRequest(Struct, frozen=True):
     standby: bool = False
     """Only ask whether a `Replace` has admitted the candidate."""
     rejoin: bool = False
-    """Replace the member that has the candidate's peer address, if there is one."""
+    """Replace the member that has the candidate's peer address, if there is one. With `replaces`, the request is
+    refused once that node has left."""
     cluster: str = ""
     """The name in the candidate's cluster.toml, if it has one."""
     is_exposed: bool = False

@@ -18,6 +18,8 @@ class Condition(Struct):
     disk_available_bytes: int | None = None
     scrubbed_at: float | None = None
     """When it last finished verifying its journal, index and rows, in seconds since the Unix epoch."""
+    damage_rejoins: int = 0
+    """How often its directory has rejoined after damage, by the number of its `damaged-*` subdirectories."""
     tombstones: int | None = None
     """The tombstones that its latest sweep has found. In Raft mode only the leader sweeps."""
     differing: tuple[int, ...] = ()

@@ -248,8 +248,9 @@ async def test_the_trim_point_reveals_a_lost_journal(killed: Path, tmp_path: Pat
     await storage.trim(storage.boundary())
     folder = copied(killed, tmp_path / "again")
     await storage.close()
-    in_record(len(ROWS) + 1)(folder)
-    with pytest.raises(StorageError, match=r"end with 12.* 13"):
+    for number in (len(ROWS), len(ROWS) + 1):
+        in_record(number)(folder)
+    with pytest.raises(StorageError, match=r"end with 11.* 13"):
         await SqliteStorage.open(folder, NODE)
 
 

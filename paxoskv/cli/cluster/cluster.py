@@ -23,6 +23,7 @@ from paxoskv.storage.directory import lost_votes
 from paxoskv.tools.local import launcher, roster
 
 _POLL_S = 0.1
+_EXIT_RESTART = 70
 _ENVIRONMENT_NAME = "client.env"
 _CREDENTIALS = ("PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD")
 
@@ -209,13 +210,26 @@ def cluster(
         while not stopping:
             time.sleep(_POLL_S)
             for number in [number for number in local.nodes if number not in exited_nodes]:
-                if (code := local.nodes[number].process.poll()) is not None and not stopping:
+                if (code := local.nodes[number].process.poll()) is None or stopping:
+                    continue
+                if code == _EXIT_RESTART and lost_votes.is_damage(lost_votes.read(local.nodes[number].config.data)):
+                    _restart_damaged(as_json, local, number)
+                else:
                     exited_nodes.add(number)
                     _report_exit(as_json, local, number, code, client_variables())
         _report(as_json, "stopping", event="stopping")
     finally:
         local.stop_all()
     _report(as_json, "stopped", event="stopped")
+
+
+def _restart_damaged(as_json: bool, local: launcher.LocalCluster, number: int) -> None:
+    ended = local.nodes[number]
+    ended.wait()
+    node = launcher.current_id(ended.config)
+    text = f"node {node} has found its files damaged, and restarts to rejoin under a new id; see {ended.log_path}"
+    _report(as_json, text, event="rejoining", node=node)
+    local.start(number)
 
 
 def _create_directory(folder: Path) -> None:
@@ -259,7 +273,8 @@ def _start_joined_nodes(
 
 
 def _report_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> None:
-    number, client, peer, pid = node.config.id, str(node.config.client), str(node.config.peer), node.process.pid
+    number, pid = launcher.current_id(node.config), node.process.pid
+    client, peer = str(node.config.client), str(node.config.peer)
     _report(
         as_json,
         f"node {number} ready: clients {client}, peers {peer}, pid {pid}",
@@ -302,15 +317,14 @@ def _report_exit(
     members = None
     with contextlib.suppress(PaxosKVError):
         members = asyncio.run(roster.fetch(local, variables))
-    if number in launcher.departed_nodes(local.config) or (members and number not in members.addresses):
-        _report(
-            as_json, f"node {number} was removed from the cluster and has exited", event="ended", node=number, code=code
-        )
+    node = local.nodes[number].config
+    own = launcher.current_id(node)
+    if own in launcher.departed_nodes(local.config) or (members and own not in members.addresses):
+        _report(as_json, f"node {own} was removed from the cluster and has exited", event="ended", node=own, code=code)
         return
     how = launcher.describe_exit(code) + ("" if code < 0 else f" ({local.nodes[number].log_tail})")
     members = members or roster.from_config(local.config)
     rest = members.describe_availability(members.running(local.config))
-    node = local.nodes[number].config
     # Do not resolve symlinks: data paths are relative to the link.
     from_file = ["--config", str(local.config.path.absolute()), "--node", str(number)]
     identity = from_file if number in local.config.nodes else ["--data", str(node.data.absolute())]
@@ -320,9 +334,9 @@ def _report_exit(
         how, advice = launcher.describe_exit(code), str(lost_votes.explain(node.data, evidence))
     _report(
         as_json,
-        f"node {number} {how}; {rest}. {advice}",
+        f"node {own} {how}; {rest}. {advice}",
         event="ended",
-        node=number,
+        node=own,
         code=code,
     )
 

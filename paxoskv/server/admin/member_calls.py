@@ -18,7 +18,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import move_plan, standby
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.members import Execute, Members, Planner
-from paxoskv.server.membership.rejoin import CertificateCheck, predecessor, require_predecessor
+from paxoskv.server.membership.rejoin import CertificateCheck, departed, predecessor, require_predecessor
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing
@@ -274,7 +274,10 @@ class MemberCalls:
             return await self._admit(
                 caller.user,
                 candidate,
-                lambda current: (predecessor(current, candidate) if request.rejoin else 0) or request.replaces,
+                lambda current: (
+                    ((departed(current, request) or predecessor(current, candidate)) if request.rejoin else 0)
+                    or request.replaces
+                ),
             )
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))
@@ -287,7 +290,9 @@ class MemberCalls:
             self._check_cluster(request)
             self._cluster.check_candidate(candidate)
             return await self._admit(
-                "its certificate", candidate, lambda current: require_predecessor(current, candidate)
+                "its certificate",
+                candidate,
+                lambda current: departed(current, request) or require_predecessor(current, candidate),
             )
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))

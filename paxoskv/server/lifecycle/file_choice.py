@@ -90,7 +90,7 @@ def _start_with(
 ) -> Startup:
     """Return the arguments with a valid file. Raises the error that would keep the member from starting with them."""
     proposed = replace(given, file=file)
-    if member is None or proposed.must_join():
+    if member is None or (member.startup.damaged_node() is None and proposed.must_join()):
         return proposed
     saved = member.saved
     if objection := saved.find_objection(file):

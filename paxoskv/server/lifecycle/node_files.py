@@ -45,6 +45,10 @@ class SavedSettings(Struct, frozen=True):
     file_epoch: int = 0
     """The oldest cluster.toml that the database accepts. It is below the epoch of `config` until that edit is applied.
     Releases up to 0.6.0 do not record it."""
+    contacts: tuple[str, ...] = ()
+    """The client addresses of the other members that `config` lacks. A rejoin cannot read them from damaged files."""
+    first_id: int = 0
+    """After a rejoin: the id of the first node that this directory has held."""
 
     @property
     def is_removed(self) -> bool:
@@ -82,6 +86,8 @@ class Ticket(Struct, frozen=True):
     """Marks an unfinished join. While it exists, no database in the directory has ever voted, unless it is marked."""
 
     disk: str
+    is_after_damage: bool = False
+    """Whether the node replaces itself because its directory was marked. It then needs no option to finish (V6)."""
 
 
 def read(path: Path, kind: type[_FileT]) -> _FileT | None:

@@ -55,11 +55,15 @@ class SettingsFile:
             await self.record_departures(context, is_removed=False)
 
     async def record_departures(self, context: NodeContext, is_removed: bool) -> None:
-        """Record which nodes of cluster.toml have left, so that they are not started again, and the file epoch."""
+        """Record which nodes of cluster.toml have left, so that they are not started again, and who has joined."""
         current = context.cluster_map
         gone = [node for node in context.config.nodes if node <= current.last_id and node not in current.ids]
         departed = tuple([node for node in gone if is_removed or node != context.id])
-        settings = replace(self._settings, departed=departed, file_epoch=self._storage.membership.file_epoch)
+        listed = {str(node.client) for node in context.config.nodes.values()}
+        others = [member.client for member in current.members if member.id != context.id]
+        contacts = tuple([address for address in others if address and address not in listed])
+        file_epoch = self._storage.membership.file_epoch
+        settings = replace(self._settings, departed=departed, contacts=contacts, file_epoch=file_epoch)
         if settings != self._settings:
             self._settings = settings
             await self.save()

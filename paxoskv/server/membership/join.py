@@ -5,6 +5,9 @@
 3. Create the database with that map, and save the node's settings.
 4. Delete the ticket. Only then may the node connect to its peers, who from then on know it by its storage UUID
    and refuse a restored copy of the ticket.
+
+A node whose directory is marked as damaged takes the same steps, in place of its own earlier id (V6). It keeps its
+addresses and settings, and sets its files aside between steps 2 and 3.
 """
 
 import asyncio
@@ -15,11 +18,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from msgspec import structs
+
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.core.errors import NotReached, PaxosKVError
+from paxoskv.core.errors import NotReached, PaxosKVError, StorageError
 from paxoskv.server.auth.tls import NodeTls
-from paxoskv.server.config import NodeConfig
+from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files, protection
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.listening import SMALL_BURST, Port, listen
@@ -28,6 +33,7 @@ from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership.cluster_state import store_cluster_state
 from paxoskv.server.membership.standby import StandbyProtocol
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.storage.directory import damaged_files, lost_votes
 from paxoskv.wire import peer
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
 from paxoskv.wire.net.machine import current_machine
@@ -37,6 +43,10 @@ from paxoskv.wire.security.tls import CA_FILE
 _RETRY_S_MIN: Final = 0.2
 _RETRY_S_MAX: Final = 1.0
 _NEW_CLUSTER_HINT: Final = "To found a new cluster instead, start with an empty directory and no --join (PAXOSKV_JOIN)"
+_DAMAGE_HINT: Final = (
+    "If too few replicas are intact, stop all nodes, keep all directories, and use `paxoskv salvage --skip-damaged` "
+    "(docs/guides/recover.md in the paxoskv source)"
+)
 
 Ask = Callable[[Sequence[str], JoinRequest, Path | None], Awaitable[JoinReply]]
 """Sends a join request to one of these client addresses, given the node's CA file, if any. Raises PaxosKVError."""
@@ -46,6 +56,8 @@ def issue_ticket(directory: DataDirectory) -> Ticket:
     """Return the directory's ticket, creating it if needed. The caller holds its lock. Raises StorageError."""
     name = uuid.UUID(bytes=current_machine().rng.randbytes(16), version=4)
     ticket = directory.read(node_files.TICKET, Ticket) or Ticket(str(name))
+    if lost_votes.is_damage(directory.read_lost_votes()):
+        ticket = Ticket(ticket.disk, is_after_damage=True)
     directory.write(node_files.TICKET, ticket)
     directory.sync_parent()
     return ticket
@@ -61,17 +73,22 @@ async def join(startup: Startup, ask: Ask, log: Log, wait_s: float = math.inf) -
     with directory.locked():
         if not startup.must_join(is_locked=True):
             return  # Another process finished the join before this one had the lock.
-        disk = issue_ticket(directory).disk
+        disk, damaged = issue_ticket(directory).disk, startup.damaged_node()
         candidate = Candidate(str(own.client), str(own.peer), own.zone, disk, own.id, peer.CAPABILITIES)
         cluster = startup.file.cluster if startup.file else ""
         is_plain = own.tls_setting is None and not startup.waives_protection
         is_exposed = is_plain and bool(protection.find_exposed(own, startup.listen_api))
         request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster, is_exposed)
+        if damaged is not None:
+            request = _in_place_of(request, *damaged)
         endpoints = startup.join_endpoints
         ca = own.tls_dir / CA_FILE if own.tls_dir else None
         is_damaged = startup.replaces_damaged()
         if not is_damaged:
             directory.set_aside_database()
+        else:
+            effect = f"this node asks to replace itself under a new id, which needs a quorum. {_DAMAGE_HINT}"
+            log.error("rejoining after damage", reason=directory.read_lost_votes(), effect=effect)
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
         port = Port(
@@ -81,19 +98,54 @@ async def join(startup: Startup, ask: Ask, log: Log, wait_s: float = math.inf) -
         with contextlib.closing(port), contextlib.ExitStack() as stack:
             # The node may be waiting for the operator to correct its certificate.
             stack.callback(asyncio.ensure_future(tls.reload_on_change()).cancel)
-            admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log, wait_s)
+            hint = _DAMAGE_HINT if is_damaged or damaged else _NEW_CLUSTER_HINT
+            try:
+                admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log, hint, wait_s)
+            except PaxosKVError as error:
+                if (evidence := directory.read_lost_votes()) is None:
+                    raise
+                # A supervisor would repeat the request, and the check of all files, without end.
+                explained = lost_votes.explain(directory.path, evidence)
+                raise StorageError(f"the cluster has refused the rejoin ({error}). {explained}") from error
         if admission is None:
             return
         if is_damaged:
             # Not before the admission: without a majority there is none, and `salvage` needs these files.
-            aside = directory.set_aside_damaged(f"damaged-{disk[:8]}")
+            aside = directory.set_aside_damaged(damaged_files.name_for(disk))
             log.warning("damaged files kept", path=aside, effect="they take up space; delete them once this node votes")
-    await _create_member(directory, candidate.disk, admission, _settings(startup, own, admission))
+    settings = _settings(startup, own, admission)
+    if damaged is not None:
+        settings = _succeeding(settings, damaged[1], (startup.given or startup).name)
+    await _create_member(directory, candidate.disk, admission, settings)
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 
 
+def _in_place_of(request: JoinRequest, cluster: ClusterConfig, previous: SavedSettings) -> JoinRequest:
+    """Return the request of a damaged node. Without `--rejoin`, a node that the cluster has removed stays out."""
+    return structs.replace(
+        request,
+        replaces=0 if request.rejoin else previous.node,
+        standby=False,
+        rejoin=True,
+        cluster=cluster.cluster,
+        is_exposed=request.is_exposed and previous.protection != WAIVED,
+    )
+
+
+def _succeeding(settings: SavedSettings, previous: SavedSettings, name: str) -> SavedSettings:
+    """Return settings with which every command that has started the damaged node also starts its successor."""
+    return structs.replace(
+        settings,
+        file_id=previous.file_id,
+        name=name or previous.name,
+        keeps_tls=previous.keeps_tls,
+        protection=WAIVED if previous.protection == WAIVED else settings.protection,
+        first_id=previous.first_id or previous.node,
+    )
+
+
 async def _wait_for_admission(
-    ask: Callable[[], Awaitable[JoinReply]], log: Log, wait_s: float = math.inf
+    ask: Callable[[], Awaitable[JoinReply]], log: Log, hint: str, wait_s: float
 ) -> Admission | None:
     now = current_machine().monotonic
     logged, retry_s, deadline = "", _RETRY_S_MIN, now() + wait_s
@@ -103,8 +155,7 @@ async def _wait_for_admission(
         except PaxosKVError as error:
             if error.definite and not error.retryable:
                 raise
-            hint = f". {_NEW_CLUSTER_HINT}" if isinstance(error, NotReached) else ""
-            reply = JoinReply(reason=f"{error}{hint}")
+            reply = JoinReply(reason=f"{error}. {hint}" if isinstance(error, NotReached) else str(error))
         if reply.admission is not None:
             return reply.admission
         if reply.reason != logged:
@@ -136,11 +187,20 @@ def _settings(startup: Startup, own: NodeConfig, admission: Admission) -> SavedS
         "nodes": [{"id": admission.node, **addresses}],
     }
     flags = {"tls_dir": str(own.tls_dir.absolute())} if own.tls_dir else {}
-    move = ClusterMap.decode(admission.cluster_map).move
+    first_map = ClusterMap.decode(admission.cluster_map)
+    move = first_map.move
     replaced = move.leaving[0] if move and move.leaving and admission.node in move.joining else 0
     path = str(own.data.absolute() / node_files.SETTINGS)
     file_id = startup.entry.id if startup.entry else 0
     chosen = WAIVED if startup.waives_protection else REQUIRED if admission.is_protected else UNSTATED
     return SavedSettings(
-        admission.node, document, path, flags, file_id=file_id, replaced=replaced, name=startup.name, protection=chosen
+        admission.node,
+        document,
+        path,
+        flags,
+        file_id=file_id,
+        replaced=replaced,
+        name=startup.name,
+        protection=chosen,
+        contacts=tuple([each.client for each in first_map.members if each.client not in ("", addresses["client"])]),
     )

@@ -16,7 +16,7 @@ from paxoskv.core.errors import PaxosKVError, PermissionDenied, Unavailable
 from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import standby
 from paxoskv.server.membership.move_plan import Busy
-from paxoskv.wire.members import Candidate
+from paxoskv.wire.members import Candidate, JoinRequest
 
 _REFUSAL: Final = (
     'the node was not admitted by its certificate (for the reason, find "rejoin refused" in the members\' logs)'
@@ -27,6 +27,14 @@ _LOG_INTERVAL_S: Final = 10.0
 def predecessor(current: ClusterMap, candidate: Candidate) -> int:
     """Return the newest member at the candidate's peer address, or 0."""
     return max([member.id for member in current.members if member.peer == candidate.peer], default=0)
+
+
+def departed(current: ClusterMap, request: JoinRequest) -> int:
+    """Return the id of a damaged node that rejoins, if it is no member any more, and otherwise 0.
+
+    The plan to replace that id is refused, so an old directory cannot displace the successor at its address (V6).
+    """
+    return 0 if request.replaces in current.ids else request.replaces
 
 
 def require_predecessor(current: ClusterMap, candidate: Candidate) -> int:

@@ -1,14 +1,17 @@
-"""Notices the faults of a disk that no request would: one that has died while idle, and a replica that differs."""
+"""Reports the faults of a disk that no request would show: it has died while idle, differs, or has cost a rejoin."""
 
 import asyncio
+import contextlib
 import itertools
 from typing import Final
 
+from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.differences import Difference
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
+from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.monitoring.view import name_nodes
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
@@ -30,6 +33,16 @@ async def probe_disk(storage: Storage) -> None:
         if storage.boundary() == commits and not storage.disk_full:
             # SQLite may skip a write that changes nothing.
             await storage.save_metadata({_PROBE_NAME: f"{storage.incarnation}.{count}"})
+
+
+async def report_rejoins(context: NodeContext, directory: DataDirectory) -> None:
+    """Count the directory's rejoins after damage in the vitals, until the operator has deleted their subdirectories."""
+    while True:
+        with contextlib.suppress(StorageError):
+            context.vitals.damage_rejoins = len(await asyncio.to_thread(directory.list_damaged))
+            if not context.vitals.damage_rejoins:
+                return
+        await asyncio.sleep(PROBE_S)
 
 
 class DifferenceWatch:

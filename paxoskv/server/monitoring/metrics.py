@@ -56,6 +56,7 @@ SCALARS: Final = (
     ("wal_bytes", "storage.wal_bytes", "Size of the SQLite write-ahead log."),
     ("write_stall_seconds_total", "write_stall_s", "Time that writes have waited for checkpoints."),
     ("scrub_timestamp_seconds", "scrubbed_at", "When this node last finished a scrub, or 0."),
+    ("damage_rejoins", "damage_rejoins", "Rejoins after damage whose damaged-* subdirectory still exists."),
     ("corrupt_frames_total", "corrupt_frames", "Frames from peers that failed their checksum."),
     ("conflicting_messages_total", "engine.conflicting_messages", "Peers' messages that contradicted stored state."),
     ("map_epoch", "membership.epoch", "Epoch of the cluster map."),

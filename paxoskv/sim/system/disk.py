@@ -64,6 +64,8 @@ class Drive:
         self.page_rows = page_rows
         self.files: dict[str, Struct] = {}
         self.database = self._new_database()
+        self.kept: dict[str, MemoryDisk | None] = {}
+        """The subdirectories for damaged files, each with its database once that has been moved."""
         self.hung_until = dict.fromkeys(CHANNELS, 0.0)
         self.is_full = False
         self.is_restored = False
@@ -224,9 +226,19 @@ class SimulatedDirectory(DataDirectory):
             self._drive.discard_database()
 
     def set_aside_damaged(self, name: str) -> Path:
-        self.set_aside_database()
+        drive = self._drive
+        if self._loop.is_alive:
+            self._before_change()
+            drive.kept.setdefault(name, None)
+        if self._loop.is_alive and self.has(datafile.FILE):
+            self._before_change()
+            drive.kept[name] = drive.database
+            drive.discard_database()
         self.delete(lost_votes.FILE)
         return self.path / name
+
+    def list_damaged(self) -> list[str]:
+        return list(self._drive.kept)
 
     async def open_storage(self, identity: Identity, fault_injection: bool = False) -> Storage:
         drive = self._drive

@@ -201,8 +201,8 @@ def read_journal(path: Path, meta: Mapping[str, Any], is_read_only: bool = False
             # A journal that ends early may be the wrong file, which the operator can exchange.
             raise refusal(journal_path, f"is damaged ({damage})")
         # The node will act on the newest record, which the previous process may not have synced.
-        if found.newest is not None and not is_read_only:
-            journal.rewrite_record(journal_path, found.newest)
+        if not is_read_only:
+            journal.rewrite_newest(journal_path, found)
     except FileNotFoundError:
         raise refusal(journal_path, "is missing, so recent commits are lost") from None
     except OSError as error:

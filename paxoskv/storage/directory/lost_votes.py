@@ -43,8 +43,8 @@ _RECHECKED: Final = (
     "and removes the mark if they are intact and up to date. Otherwise it logs `mark kept` with the reason."
 )
 _DAMAGE_REMEDY: Final = (
-    "While the mark stays and a majority of every key's replicas is intact, replace this node: start it with "
-    "`--rejoin`, or use `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
+    "While the mark stays and a majority of every key's replicas is intact, replace this node with "
+    "`paxoskv serve --join ADDRESS --replace ID` and an empty directory "
     "(docs/reference/replacement.md in the paxoskv source). If too few replicas are intact, stop all nodes, keep all "
     "directories, and use `paxoskv salvage --skip-damaged` (docs/guides/recover.md in the paxoskv source)."
 )

@@ -8,7 +8,9 @@ one part of a large group. Record ids are consecutive. Records above `trimmed`, 
 live. An extent without live records is reused; if there is none, the file grows.
 
 Recovery scans every block. Only one record is in flight at a time, so only the newest can be torn, and it was never
-acknowledged. Any other gap is data loss. A new file has an empty record 0, so a file with no record has been wiped.
+acknowledged. Any other gap among the live records is data loss. A new file has an empty record 0, so a file with no
+record has been wiped. The newest record shows that the file is not an older one, even once it is trimmed. If only that
+record is unreadable, its predecessor shows nearly as much, and an empty record takes its place (J3).
 """
 
 import os
@@ -63,6 +65,8 @@ class Journal:
         """The live records found at startup, oldest first. Replay clears this list."""
         self.newest: Record | None = None
         """The newest record found at startup, live or not."""
+        self.replaced = 0
+        """The id of `newest` if it was unreadable, and so has yet to be written as an empty record. Otherwise 0."""
         self.bytes = 0
         """Total payload of the live records."""
         self._blocks_bytes = 0
@@ -198,6 +202,8 @@ class Journal:
                         # Never overwrite the newest record, even if trimmed: it proves that nothing was lost.
                         self._extent, self._at = extent, record.offset + _padded_size(record.size)
         self.newest = places.get(self.last_id)
+        if self.newest is not None and self.last_id + 1 == newest == self.trimmed:
+            self._replace_trimmed()
         if self.last_id < newest:
             return f"its records end with {self.last_id or 'none'}, and there were {newest}"
         if self.newest is None:
@@ -209,6 +215,14 @@ class Journal:
             self._count(places[number].size)
         self.needs_extent = self._free() is None
         return ""
+
+    def _replace_trimmed(self) -> None:
+        """Put an empty record after the last readable one. New records must not get an id that counts as trimmed."""
+        offset = self.place(0)
+        assert offset is not None, "no extent has a live record"
+        self.replaced = self.last_id = self._newest[self._extent] = self.trimmed
+        self.newest = Record(self.last_id, offset, 0)
+        self._at += _padded_size(0)
 
 
 def intact_records(path: Path, salt: int) -> list[Record]:
@@ -297,14 +311,20 @@ def extend(descriptor: int, begin: int, count: int) -> None:
         raise
 
 
-def rewrite_record(path: Path, record: Record) -> None:
-    """Make a recovered record durable by writing it again. Raises OSError.
+def rewrite_newest(path: Path, found: Journal) -> None:
+    """Make the newest recovered record durable by writing it again, or by writing its replacement. Raises OSError.
 
     A sync alone is not enough: after a failed fsync, the kernel may mark unwritten pages as clean.
     """
+    record = found.newest
+    assert record is not None
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
-        os.pwrite(descriptor, os.pread(descriptor, _HEAD.size + record.size, record.offset), record.offset)
+        if found.replaced:
+            data = Journal(found.salt, record.id - 1, found.extents).head(b"", 0, 1).ljust(BLOCK_BYTES, b"\0")
+        else:
+            data = os.pread(descriptor, _HEAD.size + record.size, record.offset)
+        os.pwrite(descriptor, data, record.offset)
         fsync.sync_all(descriptor)
     finally:
         os.close(descriptor)

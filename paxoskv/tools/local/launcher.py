@@ -27,7 +27,7 @@ from paxoskv.core.limits import ELECTION_S_DEFAULT
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
-from paxoskv.storage.directory import datafile
+from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.errors import NeedsNewerRelease
 from paxoskv.tools.local.child import Child
 from paxoskv.tools.local.child import describe_exit as describe_exit
@@ -110,7 +110,7 @@ def prepare(
             "docs/guides/secure.md in the paxoskv source"
         )
     found = _without_departed(found)
-    missing = _without_data(found)
+    missing = [number for number in _without_data(found) if not _has_ticket(found.nodes[number])]
     # A replacement node may not have been started yet.
     lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
     # If no node has data, the first start may have failed.
@@ -132,8 +132,21 @@ def departed_nodes(found: ClusterConfig) -> set[int]:
     return departed.intersection(found.nodes)
 
 
+def current_id(node: NodeConfig) -> int:
+    """Return the id under which a node runs. After damage, it has rejoined in the same directory under a new one."""
+    with contextlib.suppress(StorageError):  # The node reports this itself.
+        saved = node_files.read(node.data / node_files.SETTINGS, node_files.SavedSettings)
+        if node.id and saved is not None and saved.first_id and not saved.is_removed:
+            return saved.node
+    return node.id
+
+
+def _has_ticket(node: NodeConfig) -> bool:
+    return (node.data / node_files.TICKET).exists()
+
+
 def _without_departed(found: ClusterConfig) -> ClusterConfig:
-    departed = departed_nodes(found)
+    departed = {number for number in departed_nodes(found) if current_id(found.nodes[number]) == number}
     if departed == set(found.nodes):
         raise ConfigurationError(
             f"all nodes in {found.path} were removed; start the others with `paxoskv serve --data`"
@@ -487,13 +500,23 @@ class LocalCluster:
         began = time.monotonic()
 
         def is_ready() -> bool:
-            return answers(node.config, self.config.cluster) or (given_up() and not _without_data(self.config))
+            self._check_rejoins()
+            current = dataclasses.replace(node.config, id=current_id(node.config))
+            return answers(current, self.config.cluster) or (given_up() and not _without_data(self.config))
 
         if failure := node.wait_until(is_ready, timeout_s):
             raise ConfigurationError(f"node {number} {failure}")
         with contextlib.suppress(OSError):  # A full disk must not stop the cluster from serving.
             self.config.path.with_name(BEGUN_NAME).touch(mode=0o600)
         return time.monotonic() - began
+
+    def _check_rejoins(self) -> None:
+        """Raise ConfigurationError if so many nodes wait to rejoin that the others cannot admit them."""
+        nodes = [each.config for each in self.nodes.values()]
+        marks = {each.data: mark for each in nodes if _has_ticket(each) and (mark := lost_votes.read(each.data))}
+        if marks and not self._joined and len(marks) >= blocking_size(self.config.nodes):
+            reason = lost_votes.explain(*min(marks.items()))
+            raise ConfigurationError(f"too few nodes are intact for the damaged ones to rejoin. {reason}")
 
     def start_all(self) -> None:
         """Start all nodes and wait for them. On ConfigurationError, no process is left running."""

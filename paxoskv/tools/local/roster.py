@@ -78,14 +78,20 @@ async def fetch(local: launcher.LocalCluster, variables: Mapping[str, str]) -> R
 
 
 def find_joined_node(cluster: ClusterConfig, number: int) -> NodeConfig | None:
-    """Return a member's settings if its data is in ``node-N`` beside cluster.toml.
+    """Return a member's settings if its data is in ``node-N`` beside cluster.toml, where N is its id before any rejoin.
 
     A directory with any other name may be an old copy, which must never be started.
     """
-    data = config.DataSetting(f"node-{number}", cluster.path.parent, "--data")
+    return next(filter(None, [_read_joined_node(cluster, number, first) for first in range(number, 0, -1)]), None)
+
+
+def _read_joined_node(cluster: ClusterConfig, number: int, first: int) -> NodeConfig | None:
+    data = config.DataSetting(f"node-{first}", cluster.path.parent, "--data")
     try:
-        saved = node_files.read(cluster.path.parent / f"node-{number}" / node_files.SETTINGS, node_files.SavedSettings)
+        saved = node_files.read(cluster.path.parent / f"node-{first}" / node_files.SETTINGS, node_files.SavedSettings)
         if saved is None or (saved.node, saved.config.get("cluster")) != (number, cluster.cluster):
+            return None
+        if first not in (number, saved.first_id):
             return None
         node = config.from_document(saved.config, Path(saved.config_path)).node(number)
         return dataclasses.replace(config.override(node, saved.overrides), data_setting=data)

@@ -261,6 +261,16 @@ tests:
             exp_annotations: {summary: 'Node 2 refuses requests, because more arrive than the cluster can serve.'}
   - interval: 1m
     input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="disk-damaged",severity="warning",member="4"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="disk-damaged",severity="warning",member="4"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvDiskDamaged
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, member: "4", severity: warning}
+            exp_annotations: {summary: 'Node 4 has rejoined after damage to its files. Check its disk.'}
+  - interval: 1m
+    input_series:
       - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
       - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
     alert_rule_test:

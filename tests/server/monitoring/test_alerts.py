@@ -285,6 +285,7 @@ FAULTS = {
     "CertificateExpired": gauge(EXPIRY, 0),
     "CertificateRejected": gauge(finding("certificate-rejected", 1), 1),
     "ConnectionsHigh": gauge(finding("connections-high", 1), 1),
+    "DiskDamaged": gauge(finding("disk-damaged", 1), 1),
     "NodeIdsLow": gauge(finding("node-ids-low"), 1),
     "StopWaiting": gauge(finding("stop-waiting", 1), 1),
     "RestoreUnfinished": gauge("restore_unfinished", 1),

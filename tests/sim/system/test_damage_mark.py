@@ -47,13 +47,9 @@ def test_the_scrub_marks_a_damaged_node_and_rejoin_replaces_it(mode):
         await damage(stage, disk.LOST_WRITE, 3)
         await asyncio.sleep(INTERVAL_S)
         server = stage.server(3)
-        assert (marked(stage), server.exit_code) == ([3], 3)
+        assert (marked(stage), server.exit_code) == ([3], 70)
         assert stage.server(1).node.context.vitals.scrubbed_at
         server.start()
-        await stage.until(lambda: not server.is_running)
-        assert "marked as damaged" in server.exit_reason
-        assert "docs/reference/replacement.md" in server.exit_reason
-        start_with_rejoin(server)
         await stage.until(lambda: stage.cluster.map.ids == (1, 2, 4), 60)
         assert await read(stage, 3) == {b"v"}
 
@@ -169,10 +165,12 @@ def test_read_errors_that_pass_on_all_nodes_leave_no_mark(mode):
 def test_a_mark_for_real_damage_survives_every_start(mode):
     async def script(stage, _):
         await fail_reads_until_marked(stage, 3)
+        await stage.stop(1, 2)
         for _ in range(2):
+            stage.server(3).kill()
             stage.server(3).start()
             await asyncio.sleep(2)
-            assert (marked(stage), stage.server(3).is_running) == ([3], False)
+            assert (marked(stage), stage.server(3).node) == ([3], None)
         assert stage.log(3).count('event="mark kept"') == 2
 
     run(script, mode)
@@ -188,7 +186,7 @@ def test_a_mark_stays_if_the_intact_files_lack_the_latest_commits():
         server.drive.restore(earlier._replace(files=server.drive.files))
         server.start()
         await asyncio.sleep(2)
-        assert (marked(stage), server.is_running) == ([3], False)
+        assert (marked(stage), server.node) == ([3], None)
 
     run(script)
 
@@ -203,7 +201,8 @@ async def mark_at_start(stage, monkeypatch, is_commit_known):
     if not is_commit_known:  # As in the marks that release 0.6.0 has set at a start.
         monkeypatch.setattr(disk.SimulatedDirectory, "count_commits", lambda _: None)
     server.start()
-    await stage.until(lambda: marked(stage) == [3] and not server.is_running)
+    await stage.until(lambda: marked(stage) == [3])
+    server.kill()
     return server
 
 
@@ -217,7 +216,7 @@ def test_older_files_do_not_clear_the_mark_of_a_start(mode, is_commit_known):
         server.drive.restore(earlier._replace(files=server.drive.files))
         server.start()
         await asyncio.sleep(2)
-        assert (marked(stage), server.is_running) == ([3], False)
+        assert (marked(stage), server.node) == ([3], None)
 
     with pytest.MonkeyPatch.context() as patch:
         run(script, mode)
@@ -276,9 +275,10 @@ def test_a_lost_write_stays_marked_although_the_disk_then_looks_consistent():
         await damage(stage, disk.LOST_WRITE, 3)
         await stage.until(lambda: marked(stage), INTERVAL_S + 5)
         stage.server(3).drive.database.has_stale_rows = False  # The update of the totals was lost too.
+        await stage.stop(1, 2)
         stage.server(3).start()
         await asyncio.sleep(2)
-        assert (marked(stage), stage.server(3).is_running) == ([3], False)
+        assert (marked(stage), stage.server(3).node) == ([3], None)
 
     run(script)
 
@@ -364,7 +364,7 @@ def test_a_truncated_database_is_marked_only_in_order_to_replace_the_node(mode, 
 
 
 def test_the_first_pass_of_the_scrub_reads_the_disk_and_then_one_pass_in_each_interval(monkeypatch):
-    async def scrub(storage, pause, reads_disk):
+    async def scrub(storage, pause, reads_disk, reads_journal):
         passes.append(reads_disk)
 
     async def script(stage, _):

@@ -7,11 +7,12 @@ from typing import Final
 
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import GET
-from paxoskv.server import scrubber
+from paxoskv.server import checkpointer, scrubber
+from paxoskv.server.lifecycle.run import EXIT_FAILED_COMMIT
 from paxoskv.server.monitoring.health import judge
 from paxoskv.server.monitoring.survey import view_of
 from paxoskv.sim.system.clients import DATA_PREFIX, RecordedClient
-from paxoskv.sim.system.disk import HIDDEN_KEYS, LOST_WRITE, PAGE_FAULTS
+from paxoskv.sim.system.disk import HIDDEN_KEYS, JOURNAL_RECORD, LOST_WRITE, PAGE_FAULTS
 from paxoskv.sim.system.network import Transport, flip_bit
 from paxoskv.sim.system.nodes import PEER_PORT, Server
 from paxoskv.sim.system.trials.trial import Trial, TrialFailed
@@ -25,7 +26,9 @@ _TIMEOUT_S: Final = 5.0
 _SETTLE_S: Final = 3.0
 # A simulated store is scrubbed in one step.
 _DETECTION_S: Final = scrubber.INTERVAL_S + scrubber.PAUSE_S
-_EXIT_DAMAGED: Final = 3
+# In Paxos mode a checkpoint, and not the scrub, deals with a damaged journal record (J2).
+_TRIM_S: Final = checkpointer.INTERVAL_S + checkpointer.REST_S + _SETTLE_S
+_REJOIN_S: Final = 60.0
 # These leave rows with valid checksums, so reading one shows nothing.
 _SILENT_FAULTS: Final = (LOST_WRITE, HIDDEN_KEYS)
 
@@ -121,22 +124,37 @@ async def damaged_page(trial: Trial) -> None:
         kind = next(each for each in rng.sample(kinds, len(kinds)) if drive.damage_page(each, rng))
         trial.log(f"gives {name} a page fault: {kind}")
         world.marks[f"page fault: {kind}"] += 1
-        deadline, history = world.scheduler.now + _DETECTION_S, dict(world.history.operations)
+        limit_s = _TRIM_S if (kind, world.scenario.mode) == (JOURNAL_RECORD, "paxos") else _DETECTION_S
+        deadline, history = world.scheduler.now + limit_s, dict(world.history.operations)
         if rng.random() < 0.6:  # Before any read has repaired a stale row.
             await callers.write_all(victim)
         await callers.call_at_random(rng.choice((0, _CALLS, _CALLS, _CALLS)), victim)
         if not await world.wait_until(
             lambda: not (victim.is_running and drive.shows_damage), deadline - world.scheduler.now, poll_s=0.5
         ):
-            raise TrialFailed("detection", f"{name} still runs {_DETECTION_S:.0f} s after its fault ({kind})")
+            raise TrialFailed("detection", f"{name} still runs {limit_s:.0f} s after its fault ({kind})")
         await asyncio.sleep(_SETTLE_S)
-        if not victim.is_running and (victim.exit_code != _EXIT_DAMAGED or not drive.is_marked):
+        if not victim.is_running and (victim.exit_code != EXIT_FAILED_COMMIT or not drive.is_marked):
             raise TrialFailed("detection", f"{name} has exited with {victim.exit_code}, but not as damaged ({kind})")
         await _check_survivors(trial, callers, [each for each in servers if each is not victim or each.is_running])
+        if not victim.is_running:
+            await _rejoin(trial, victim)
+            await _check_survivors(trial, callers, servers)
     if world.scenario.mode == "raft" and kind in _SILENT_FAULTS:
         # A Raft replica answers from its own rows until the scrub has exposed them.
         world.marks["answers after a silent page fault not checked"] += 1
         world.history.operations = history
+
+
+async def _rejoin(trial: Trial, victim: Server) -> None:
+    """Restart a marked node as a supervisor would, and wait until it has its keys under a new id (V6)."""
+    cluster = trial.cluster
+    victim.start()
+    if not await trial.world.wait_until(
+        lambda: not victim.drive.is_marked and victim.node is not None and cluster.map.move is None, _REJOIN_S
+    ):
+        raise TrialFailed("progress", f"{victim.host.name} has not rejoined after {_REJOIN_S:.0f} s")
+    await asyncio.sleep(2 * _SETTLE_S)
 
 
 async def _await_replication(trial: Trial, callers: _Callers, reader: Server) -> None:
