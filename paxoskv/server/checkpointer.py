@@ -5,7 +5,6 @@ small store would live in its journal for good, so checkpoints also follow the c
 """
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -19,6 +18,8 @@ from paxoskv.storage.contract import Storage
 _DEFAULTS: Final = Capacity()
 # How soon a start notices that its checkpoint is waiting for disk space.
 _FULL_CHECK_S: Final = 0.05
+# How soon a stop notices that its checkpoint has ended.
+_STOP_CHECK_S: Final = 0.002
 INTERVAL_S: Final = 60.0
 """The time between a node's turns to take a checkpoint."""
 REST_S: Final = INTERVAL_S / 2
@@ -89,16 +90,21 @@ class Checkpointer:
             if self._storage.journal_bytes and not self.running and context.now() >= self._began_at + REST_S:
                 self._start()
 
-    async def empty_journal(self, timeout_s: float) -> None:
-        """Take the checkpoints of a node that has stopped (J1). What they do not cover in time is replayed later."""
-        assert self._context.stopped
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                # The last rows may be committed only during the first checkpoint.
-                while timeout_s > 0 and self._storage.journal_bytes and not self._storage.disk_full:
-                    await self.checkpoint_now()
-                    if not self._engine.may_trim:
-                        return
+    async def empty_journal(self, appended: int, timeout_s: float) -> None:
+        """Take the checkpoints of a node that has stopped (J1). What they do not cover in time is replayed later.
+
+        `appended` is the sequence number of the last row, which may be committed only during the first checkpoint.
+        """
+        context, storage = self._context, self._storage
+        assert context.stopped
+        deadline, has_tried = context.now() + timeout_s, False
+        while (storage.journal_bytes or self._committed < appended) and context.now() < deadline:
+            if storage.disk_full or (has_tried and not self.running and not self._engine.may_trim):
+                return
+            if storage.journal_bytes and not self.running:
+                has_tried = True
+                self._start()
+            await asyncio.sleep(_STOP_CHECK_S)
 
     async def remove_old_journal(self) -> None:
         """Take a checkpoint between the replay and the driver's start. Raises StorageError.

@@ -155,7 +155,7 @@ class Node:
         self.peers.close()
         await self.clients.close()
         await self.peers.store_last_sightings()
-        await checkpointer.empty_journal(checkpoint_s)
+        await checkpointer.empty_journal(self.driver.appended, checkpoint_s)
         await self.context.stop()
 
     # Events.

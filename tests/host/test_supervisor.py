@@ -20,6 +20,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.cli import main
+from paxoskv.storage.directory import lost_votes
 from paxoskv.tools.local.launcher import free_base_port
 
 pytestmark = [pytest.mark.real_start, pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")]
@@ -189,6 +190,31 @@ def test_a_failed_node_is_restarted_until_no_node_has_a_usable_directory(tmp_pat
         marks[0].touch()
         os.kill(first, signal.SIGKILL)
         assert site.processes[host].wait(60) == 3
+
+
+def test_a_damaged_node_rejoins_beside_the_other_node_of_its_host(tmp_path):
+    with Site(tmp_path, "--nodes-per-host", 2) as site:
+        site.start_all()
+        site.wait_for_members(*range(1, 7))
+        host = HOSTS[0]
+        first = site.pid(host, 1)
+        lost_votes.mark(tmp_path / host / f"state/{site.base + 2}", lost_votes.DAMAGE + "injected")
+        os.kill(site.pid(host, 2), signal.SIGKILL)
+        site.wait_for_members(1, 3, 4, 5, 6, 7)
+        assert site.pid(host, 1) == first
+        site.stop(host)
+        site.start(host)
+        site.wait_for_members(1, 3, 4, 5, 6, 7)
+        eventually(lambda: [each["node"] for each in site.findings("disk-damaged")] == [7])
+        assert site.findings("config-not-used") == []
+
+        # Without a valid file, the node rejoins with its saved copy.
+        (tmp_path / host / "cluster.toml").write_text("invalid")
+        lost_votes.mark(tmp_path / host / f"state/{site.base + 2}", lost_votes.DAMAGE + "injected")
+        os.kill(site.pid(host, 2), signal.SIGKILL)
+        site.wait_for_members(1, 3, 4, 5, 6, 8)
+        site.copy()
+        eventually(lambda: not site.findings("config-not-used"))
 
 
 def test_a_node_whose_port_is_busy_at_the_start_is_tried_again(tmp_path):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.mutants import Mutant, planted
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
@@ -252,6 +253,87 @@ async def test_the_trim_point_reveals_a_lost_journal(killed: Path, tmp_path: Pat
         in_record(number)(folder)
     with pytest.raises(StorageError, match=r"end with 11.* 13"):
         await SqliteStorage.open(folder, NODE)
+
+
+async def trimmed_with_a_bad_last_record(folder: Path, is_killed: bool, last_row: bytes = ROWS[0]) -> Path:
+    """Return the files of a node whose 13 records are all trimmed, with a flipped bit in the last."""
+    storage = await SqliteStorage.open(folder / "running", NODE)
+    await fill(storage)
+    await commit(storage, last_row)
+    await storage.trim(storage.boundary())
+    copied(folder / "running", folder / "crashed")
+    await storage.close()
+    result = folder / ("crashed" if is_killed else "running")
+    flip(result / datafile.JOURNAL, (result / datafile.JOURNAL).read_bytes().rindex(last_row), 2)
+    return result
+
+
+async def commit(storage: SqliteStorage, row: bytes) -> None:
+    committed = asyncio.Event()
+    storage.on_committed = lambda _: committed.set()
+    storage.append(storage.boundary() + 1, row)
+    await committed.wait()
+
+
+async def assert_continues_after_record_13(folder: Path) -> None:
+    storage = await SqliteStorage.open(folder, NODE)
+    try:
+        assert (storage.boundary(), [rows async for rows in storage.replay()]) == (13, [])
+        assert await storage.load(list(RECORDS)) == RECORDS
+        await commit(storage, b"next")
+    finally:
+        await storage.close()
+    storage = await SqliteStorage.open(folder, NODE)
+    found = (storage.replaced_record, storage.boundary(), [rows async for rows in storage.replay()])
+    await storage.close()
+    assert found == (0, 14, [[b"next"]])
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("last_row", [b"short", b"in the next extent" * 1000], ids=["short", "long"])
+async def test_a_damaged_last_record_that_is_trimmed_is_replaced(
+    tmp_path: Path, is_killed: bool, last_row: bytes
+) -> None:
+    folder = await trimmed_with_a_bad_last_record(tmp_path, is_killed, last_row)
+    storage = await SqliteStorage.open(folder, NODE)
+    await storage.close()
+    assert storage.replaced_record == 13
+    # Earlier releases need the record too.
+    assert journal.intact_records(folder / datafile.JOURNAL, journal.salt_of(storage.uuid))[-1].id == 13
+    await assert_continues_after_record_13(folder)
+
+
+@pytest.mark.parametrize("written", [0, 10, 24, 512, journal.BLOCK_BYTES])
+async def test_a_power_cut_during_that_replacement_is_harmless(tmp_path: Path, written: int) -> None:
+    folder = await trimmed_with_a_bad_last_record(tmp_path, is_killed=True)
+    await (await SqliteStorage.open(copied(folder, tmp_path / "finished"), NODE)).close()
+    before, after = [(each / datafile.JOURNAL).read_bytes() for each in (folder, tmp_path / "finished")]
+    end = 13 * journal.BLOCK_BYTES + written
+    (folder / datafile.JOURNAL).write_bytes(after[:end] + before[end:])
+    await assert_continues_after_record_13(folder)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("method", "old", "new"),
+    [
+        ("read", "+ 1 == newest == self.trimmed", "+ 1 == newest"),
+        ("read", "+ 1 == newest == self.trimmed", "< newest == self.trimmed"),
+        ("_replace_trimmed", "self._at += _padded_size(0)", "self.trimmed = self.last_id = self.last_id - 1"),
+    ],
+    ids=["a live record is replaced", "an older journal passes", "an id is used again"],
+)
+async def test_a_mutant_of_j3_is_caught(
+    closed: Path, killed: Path, tmp_path: Path, method: str, old: str, new: str
+) -> None:
+    async def check() -> None:
+        await assert_continues_after_record_13(await trimmed_with_a_bad_last_record(tmp_path, is_killed=False))
+        await test_the_trim_point_reveals_a_lost_journal(killed, copied(killed, tmp_path / "scratch"))
+        await test_a_journal_that_has_lost_commits_is_refused(closed, "a bit in its last record")
+
+    mutant = Mutant(method, "J3", f"paxoskv.storage.journal.journal:Journal.{method}", old, new)
+    with planted(mutant), pytest.raises((AssertionError, pytest.fail.Exception)):
+        await check()
 
 
 async def test_a_journal_wiped_in_the_first_incarnation_is_refused(tmp_path: Path) -> None:

@@ -17,11 +17,13 @@ from typing import Any
 import pytest
 from cli.calling import PROGRAM, program
 from harness.processes import running_cluster, started, wait_for_nodes
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config
+from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.tools.local.launcher import BEGUN_NAME, LocalCluster, answers, free_base_port, prepare
 from paxoskv.tools.local.roster import Roster
 from paxoskv.tools.local.secure import SecureSetup
@@ -78,6 +80,41 @@ def running(*arguments: str, **environment: str) -> Iterator[Running]:
         for stream in (cluster.process.stdout, cluster.process.stderr):
             assert stream is not None
             stream.close()
+
+
+def test_a_damaged_node_is_restarted_and_keeps_its_place_under_a_new_id(tmp_path: Path) -> None:
+    folder, base = tmp_path / "data", free_base_port(3)
+    value, endpoints = b"precious " * 20_000, [f"127.0.0.1:{base + number}" for number in (1, 2, 3)]
+
+    def has_rejoined() -> bool:
+        health = json.loads(program("health", "--json", "--endpoints", endpoints[0]).stdout)
+        found = [(each["kind"], each["node"]) for each in health["findings"]]
+        return health["tolerated_failures"] == 1 and len(health["members"]) == 3 and ("disk-damaged", 4) in found
+
+    with running("--dir", str(folder), "--base-port", str(base), "--cache-bytes", "1m") as cluster:
+        cluster.next_commands()
+        with paxoskv.sync.connect(endpoints, timeout=30) as kv:
+            kv.put("key", value)
+            kv.put_many({f"other {number}": bytes(100_000) for number in range(40)})  # These evict it.
+        assert program("compact", "--endpoints", ",".join(endpoints), "--timeout", "60").returncode == 0
+        with (folder / "node-3" / datafile.FILE).open("r+b") as file:
+            file.seek(file.read().rindex(b"precious precious"))
+            file.write(b"q")
+        with suppress(paxoskv.PaxosKVError), paxoskv.sync.connect(endpoints[2], discover=False, timeout=2) as kv:
+            list(kv.scan())
+        assert "rejoin" in cluster.until("node 3 has found its files damaged")
+        eventually(has_rejoined, interval_s=0.5)
+    with running("--dir", str(folder)) as cluster:
+        assert f"clients {endpoints[2]}" in cluster.until("node 4 ready")
+        cluster.until("all 3 nodes ready")
+        with paxoskv.sync.connect(endpoints[2], discover=False, timeout=30) as kv:
+            assert kv.get("key").value == value
+
+    for number in (2, 3):
+        lost_votes.mark(folder / f"node-{number}", lost_votes.DAMAGE + "injected")
+    done = program("cluster", "--dir", str(folder))
+    assert done.returncode != 0
+    assert b"salvage --skip-damaged" in done.stderr
 
 
 def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> None:

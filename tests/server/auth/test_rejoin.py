@@ -26,6 +26,7 @@ from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.membership import standby
 from paxoskv.server.membership.standby import StandbyProtocol
+from paxoskv.storage.directory import lost_votes
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, free_ports, prepare
 from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinReply, JoinRequest
@@ -242,8 +243,8 @@ async def test_the_mutant_is_caught(scene, mutant, test):
 
 
 @contextlib.asynccontextmanager
-async def cluster_with_users(folder, mode, has_tls):
-    cluster = LocalCluster(prepare(folder, 3, free_base_port(3), mode, secure=has_tls), ["--rejoin"])
+async def cluster_with_users(folder, mode, has_tls, options=("--rejoin",)):
+    cluster = LocalCluster(prepare(folder, 3, free_base_port(3), mode, secure=has_tls), options)
     for node in cluster.config.nodes.values() if has_tls else ():
         Authority(folder / "certs").issue(node.tls_dir, cluster.config.cluster, node.id, node.peer, [], DAY)
     options = {"tls": has_tls and folder / "certs/ca.crt", "timeout": 60}
@@ -292,6 +293,34 @@ async def test_a_node_with_a_truncated_or_missing_file_replaces_itself(tmp_path,
         assert len(list(path.parent.glob("damaged-*/paxoskv.journal"))) == 2
         cluster.stop(1)
         assert await read_keys(kv) == expected
+
+
+async def test_a_damaged_node_rejoins_by_its_certificate_without_any_option(tmp_path):
+    async with cluster_with_users(tmp_path, "paxos", has_tls=True, options=()) as (cluster, kv):
+        expected, data = await write_keys(kv, 10), cluster.config.node(3).data
+        for new, arguments in ((4, ()), (5, ("--data", str(data)))):
+            cluster.stop(3)
+            lost_votes.mark(data, lost_votes.DAMAGE + "injected")
+            cluster.start(3, arguments)
+            await settled(kv, 1, 2, new)
+        cluster.stop(1)
+        assert await read_keys(kv) == expected
+
+
+async def test_a_damaged_node_that_needs_a_login_keeps_its_files_and_asks_for_an_operator(tmp_path):
+    async with cluster_with_users(tmp_path, "paxos", has_tls=False, options=()) as (cluster, _):
+        data = cluster.config.node(3).data
+        cluster.stop(3)
+        lost_votes.mark(data, lost_votes.DAMAGE + "injected")
+        assert cluster.start(3).wait(60) == 3
+        assert "needs an admin's login" in cluster.nodes[3].log_tail
+        assert (data / "paxoskv.db").exists()
+
+
+async def test_a_certificate_does_not_let_a_node_that_has_left_replace_its_successor(scene):
+    scene.members = {1: scene.first, 3: scene.address}
+    with pytest.raises(BadRequest, match="already been removed"):
+        await scene.rejoin(replaces=2)
 
 
 async def test_a_refused_node_is_admitted_once_its_certificate_is_corrected(tmp_path):

@@ -44,7 +44,15 @@ def damage_findings(stage):
 
 @both_modes
 @rules.catches("V6", "damage needs an option", STARTUP + "replaces_damaged", "saved is None or", "True or", "paxos")
-@rules.catches("V6", "nobody is told", "server.monitoring.damage:report_rejoins", "= len(", "= 0 * len(", "paxos")
+@rules.catches(
+    "V6",
+    "nobody is told",
+    "server.monitoring.damage:report_rejoins",
+    "= len(",
+    "= 0 * len(",
+    "paxos",
+    also=("server.lifecycle.run",),
+)
 def test_a_damaged_node_rejoins_and_is_reported_until_its_old_files_are_deleted(mode):
     async def script(stage, _):
         await write(stage, "v")

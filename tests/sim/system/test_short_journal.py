@@ -10,13 +10,14 @@ from harness.rules import Rules
 
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.server.checkpointer import INTERVAL_S, REST_S
-from paxoskv.server.lifecycle.run import LAST_CHECKPOINT_S_MAX
+from paxoskv.server.lifecycle.run import DRAIN_S_MAX
 from paxoskv.sim.system import disk
 from sim.system.scripted import run
 from sim.system.test_lost_votes import both_modes, marked, read, write
 
 rules = Rules()
 CHECKPOINTER = "server.checkpointer:Checkpointer."
+NODE = ("server.node",)
 TURN_S_MAX = REST_S + INTERVAL_S + 1
 
 
@@ -89,7 +90,7 @@ def test_requests_do_not_wait_for_a_checkpoint(mode):
 
 
 @both_modes
-@rules.catches("J1", "no checkpoint at a stop", CHECKPOINTER + "empty_journal", "timeout_s > 0", "False", "paxos")
+@rules.catches("J1", "no checkpoint at a stop", CHECKPOINTER + "empty_journal", "+ timeout_s", "", "paxos")
 def test_a_clean_stop_under_load_leaves_an_empty_journal(mode):
     async def script(stage, kv):
         acknowledged = []
@@ -139,7 +140,7 @@ def test_the_last_checkpoint_saves_the_state_of_a_row_that_is_committed_during_t
         driver = server.node.driver
         await stage.stop(3)
         assert journals(stage)[2] == 0
-        assert driver.checkpointer._committed == driver._appended
+        assert driver.checkpointer._committed == driver.appended
 
     run(script)
 
@@ -149,14 +150,16 @@ def test_the_last_checkpoint_saves_the_state_of_a_row_that_is_committed_during_t
 def test_a_stop_does_not_wait_long_for_a_disk_that_takes_no_checkpoint(mode, fault):
     async def script(stage, _):
         await write(stage, "v")
-        server, began = stage.server(3), stage.now
+        # A leader would have to journal its handover.
+        node = 2 if stage.server(1).node.driver.engine.leader_hint == 3 else 3
+        server, began = stage.server(node), stage.now
         if fault == "hangs":
             server.drive.hung_until[disk.WRITES] = stage.now + 20
         else:
             server.drive.fill(True)
-        await stage.stop(3)
-        assert stage.now - began < LAST_CHECKPOINT_S_MAX + 2
-        assert (server.exit_code, journals(stage)[2] > 0) == (None, True)
+        await stage.stop(node)
+        assert stage.now - began < DRAIN_S_MAX
+        assert (server.exit_code, journals(stage)[node - 1] > 0) == (None, True)
 
     run(script, mode)
 
@@ -192,8 +195,12 @@ def test_a_power_cut_at_any_write_of_the_last_checkpoint_loses_nothing(mode, mon
 
 
 @both_modes
-@rules.catches("J2", "Paxos reads its journal", "server.scrubber:keep_scrubbing", '!= "paxos"', '!= ""', "paxos")
-@rules.catches("J2", "Raft skips its journal", "server.scrubber:keep_scrubbing", '!= "paxos"', '== ""', "raft")
+@rules.catches(
+    "J2", "Paxos reads its journal", "server.scrubber:keep_scrubbing", '!= "paxos"', '!= ""', "paxos", also=NODE
+)
+@rules.catches(
+    "J2", "Raft skips its journal", "server.scrubber:keep_scrubbing", '!= "paxos"', '== ""', "raft", also=NODE
+)
 def test_damage_to_every_live_journal_stops_no_paxos_node(mode):
     async def script(stage, _):
         await write(stage, "v")
