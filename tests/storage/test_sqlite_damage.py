@@ -315,23 +315,21 @@ async def test_a_power_cut_during_that_replacement_is_harmless(tmp_path: Path, w
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
-    ("method", "old", "new"),
+    ("old", "new"),
     [
-        ("read", "+ 1 == newest == self.trimmed", "+ 1 == newest"),
-        ("read", "+ 1 == newest == self.trimmed", "< newest == self.trimmed"),
-        ("_replace_trimmed", "self._at += _padded_size(0)", "self.trimmed = self.last_id = self.last_id - 1"),
+        ("+ 1 == newest == self.trimmed", "+ 1 == newest"),
+        ("+ 1 == newest == self.trimmed", "< newest == self.trimmed"),
+        ("self._replace_trimmed()", "newest -= 1"),
     ],
     ids=["a live record is replaced", "an older journal passes", "an id is used again"],
 )
-async def test_a_mutant_of_j3_is_caught(
-    closed: Path, killed: Path, tmp_path: Path, method: str, old: str, new: str
-) -> None:
+async def test_a_mutant_of_j3_is_caught(closed: Path, killed: Path, tmp_path: Path, old: str, new: str) -> None:
     async def check() -> None:
         await assert_continues_after_record_13(await trimmed_with_a_bad_last_record(tmp_path, is_killed=False))
         await test_the_trim_point_reveals_a_lost_journal(killed, copied(killed, tmp_path / "scratch"))
         await test_a_journal_that_has_lost_commits_is_refused(closed, "a bit in its last record")
 
-    mutant = Mutant(method, "J3", f"paxoskv.storage.journal.journal:Journal.{method}", old, new)
+    mutant = Mutant(new, "J3", "paxoskv.storage.journal.journal:Journal.read", old, new)
     with planted(mutant), pytest.raises((AssertionError, pytest.fail.Exception)):
         await check()
 

@@ -33,6 +33,12 @@ class Child:
         """The last line that the process logged."""
         return last_line(self.log_path, self.log_begin)
 
+    def has_logged(self, text: str) -> bool:
+        """Whether this process's output contains the text."""
+        with self.log_path.open("rb") as log:
+            log.seek(self.log_begin)
+            return text.encode() in log.read()
+
     def wait_until(self, is_ready: Callable[[], bool], timeout_s: float) -> str:
         """Poll until the process is ready and return "". If it exits or times out, return a phrase that says so."""
         deadline = time.monotonic() + timeout_s

@@ -47,6 +47,7 @@ _WORKER_VARIABLES: Final = ("PYTEST_XDIST_WORKER", "PYTEST_XDIST_WORKER_COUNT")
 READY_S_MAX: Final = 180.0
 """Startup timeout. Replaying a long journal on a busy machine can take over a minute."""
 STOP_S_MAX: Final = 20.0
+_REJOINING: Final = 'event="rejoining after damage"'
 CONFIG_NAME: Final = "cluster.toml"
 BEGUN_NAME: Final = ".begun"
 """Marker file that distinguishes a cluster that has lost all its data from a new one."""
@@ -512,8 +513,9 @@ class LocalCluster:
 
     def _check_rejoins(self) -> None:
         """Raise ConfigurationError if so many nodes wait to rejoin that the others cannot admit them."""
-        nodes = [each.config for each in self.nodes.values()]
-        marks = {each.data: mark for each in nodes if _has_ticket(each) and (mark := lost_votes.read(each.data))}
+        # A mark alone proves nothing yet, because the node may still be checking its files.
+        nodes = [each for each in self.nodes.values() if _has_ticket(each.config) and each.has_logged(_REJOINING)]
+        marks = {each.config.data: mark for each in nodes if (mark := lost_votes.read(each.config.data))}
         if marks and not self._joined and len(marks) >= blocking_size(self.config.nodes):
             reason = lost_votes.explain(*min(marks.items()))
             raise ConfigurationError(f"too few nodes are intact for the damaged ones to rejoin. {reason}")

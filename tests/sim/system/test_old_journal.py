@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from unittest import mock
 
 from harness.rules import Rules
 
@@ -18,7 +19,8 @@ _REMOVE = "server.checkpointer:Checkpointer.remove_old_journal"
 
 async def stop_with_old_journal(stage, kv, *nodes, value=b"old"):
     await kv.put_many(dict.fromkeys(KEYS, value))
-    await stage.stop(*nodes)
+    with mock.patch("paxoskv.server.lifecycle.run.LAST_CHECKPOINT_S_MAX", 0):  # Earlier releases take none.
+        await stage.stop(*nodes)
     for node in nodes:
         stage.server(node).drive.database.age_journal()
         assert has_old_rows(stage, node)
