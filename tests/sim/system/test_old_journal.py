@@ -38,7 +38,7 @@ async def values(kv):
 async def start_until_removing(stage):
     before = stage.world.marks[REMOVING]
     stage.server(1).start()
-    assert await stage.world.wait_until(lambda: stage.world.marks[REMOVING] > before, 10, poll_s=0.0001)
+    assert await stage.world.wait_until(lambda: stage.world.marks[REMOVING] > before, 10, poll_s=0.00001)
 
 
 @both_modes
