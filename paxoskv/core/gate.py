@@ -24,12 +24,7 @@ Latency also rises if a disk or a link has become slower, and a small window wou
 limited lane *probes* its base, as BBR does: it runs two rounds with a quarter of the window, of which the first empties
 the replicas' queues. It then goes on with at least the window that its earlier throughput needs at the new latency.
 
-The rules, which docs/internals/overload.md lists with their tests:
-
-(A1) A refused request has not started. Once it has started, the gate never answers it.
-(A2) The writes of one connection to one key start in their order of arrival.
-(A3) Work that ends other work does not wait.
-(A4) Connections take turns, so one that sends little waits for at most one request of each other.
+docs/internals/overload.md defines the rules Y1 to Y4.
 """
 
 from collections import OrderedDict, deque
@@ -78,6 +73,9 @@ _BASE_TIMES: Final = 2.0
 _FIRST_BASE_S: Final = 0.25
 """The base of a new lane. It allows for distant replicas. Only a probe takes the base above this, since an open lane
 would otherwise get used to a queue that grows slowly."""
+_BASE_RISE: Final = 4.0
+"""One probe raises the base at most by this factor, or to that of a new lane. Its result may be due to other nodes'
+requests. If the latency then stays above the target, another probe follows."""
 _BASE_PERIOD_S: Final = 2.0
 """An open lane's base is its mean latency over about this long. The minimum would be far too low for an uneven disk."""
 _SAMPLES: Final = 4
@@ -85,6 +83,8 @@ _SAMPLES: Final = 4
 _RATE_S: Final = 0.5
 """The period over which an open lane measures its throughput."""
 _WINDOW_MIN: Final = 8.0
+_BACKLOG_MIN: Final = 32
+"""Fewer overdue requests limit no lane. They may all be waiting for one key or for another shard."""
 _BURST: Final = 512.0
 """An open lane starts this many requests without a result, or as many as it has lately served within its target. A
 node that suddenly gets another one's clients would otherwise start their whole backlog before any of it is overdue."""
@@ -104,17 +104,21 @@ _GROWING_INTERVALS: Final = 4
 """Shedding begins when the queue has grown in this many intervals more than not. A burst arrives in fewer."""
 _GROWTH: Final = 1.1
 """A queue grows if arrivals exceed results by this factor. Callers that wait for their results stay below it."""
+_GROWTH_MIN: Final = 2
+"""And by this many requests. With large values, an interval has so few results that one arrival more is chance."""
 _OPENING: Final = 1.25
 """While the window grows by this factor in an interval, the capacity has not been reached, whatever the queue does."""
 _SHEDDING_S: Final = 4.0
-"""Shedding lasts this long after a refusal. Refused clients send less for a while, which is not the end of the spike."""
+"""Shedding lasts this long after a refusal. Refused clients send less for a while, although the spike goes on."""
 _SHEDDING_SHARE: Final = 0.05
 """The share of its timeout for which a request may wait while the lane sheds."""
 _SPARE_SHARE: Final = 0.1
 """A request does not start with less than this share of its timeout left, or less than two targets. It would probably
 end in doubt."""
-_EXEMPT_MAX: Final = 1024
-"""The exempt requests that a lane may have in flight. Further ones wait, so that they cannot cause an overload."""
+_EXEMPT_BYTES_MAX: Final = 2048
+"""A larger write is no renewal of a lock, even if it has that form. It must not take a renewal's place."""
+_EXEMPT_MIN: Final = 32
+"""A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
 
 
 class _Waiting:
@@ -255,7 +259,11 @@ class _Limit:
 
     def _end_probe(self, latency_s: float) -> None:
         lane = self.lane
-        self.window, lane.base_s, lane.rate = max(self.window, lane.rate * latency_s), latency_s, 0.0
+        base_s = min(latency_s, max(_BASE_RISE * lane.base_s, _FIRST_BASE_S))
+        self.has_probed = base_s == latency_s
+        self.window, lane.base_s = max(self.window, lane.rate * base_s), base_s
+        if self.has_probed:
+            lane.rate = 0.0
 
     def end_interval(self, now: float) -> None:
         """Judge whether the queue keeps growing. An interval lasts until it has a result, so a stall counts once."""
@@ -264,7 +272,7 @@ class _Limit:
             return
         self.served_per_s = self.served / (now - self.interval_began_at)
         if self.refused or self.window <= _OPENING * self.interval_window:
-            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served)
+            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served + _GROWTH_MIN)
             is_growing = is_growing or self._is_too_long(now)
             count = min(max(self.growing_intervals + (1 if is_growing else -1), 0), _GROWING_INTERVALS)
             self.growing_intervals = count
@@ -366,6 +374,8 @@ class Gate:
                 limit.waited_at = now
                 if is_sweep_due:
                     self._sweep(limit, now)
+            elif not limit.in_flight and now > limit.moved_at + _INTERVAL_S and limit.is_shedding:
+                self._open(limit, now)  # An idle lane is not overloaded, and its throughput says nothing.
             elif now > limit.waited_at + _CALM_S and not limit.is_shedding:
                 self._open(limit, now)
 
@@ -380,7 +390,7 @@ class Gate:
         return refused
 
     def use_map(self, cluster_map: ClusterMap, now: float) -> None:
-        """Take a new map. If keys change lanes, all waiting requests start, so that none is overtaken (A2)."""
+        """Take a new map. If keys change lanes, all waiting requests start, so that none is overtaken (Y2)."""
         placement = Placement(cluster_map)
         if _layout_of(placement) != _layout_of(self._placement):
             for limit in list(self._limits):
@@ -388,22 +398,26 @@ class Gate:
             self._lanes = {}
         self._placement = placement
 
-    def refuse_all(self, result: Result, now: float) -> None:
-        """Answer all waiting requests with a definite error."""
+    def refuse(self, result: Result, now: float, connection: object = None) -> None:
+        """Answer the waiting requests of one connection, or of all, with a definite error."""
         for limit in self._limits:
-            for queue in limit.queues.values():
-                for waiting in queue.requests:
-                    self._leave(queue, waiting, now)
-                    self._refused.append((waiting.operation, result))
-            limit.queues.clear()
+            for each in list(limit.queues) if connection is None else [connection]:
+                if (queue := limit.queues.pop(each, None)) is not None:
+                    for waiting in queue.requests:
+                        self._leave(queue, waiting, now)
+                        self._refused.append((waiting.operation, result))
 
     def idle_s(self, key: bytes, now: float) -> float | None:
-        """Return the time since a queue that the key's writes or transactions wait in last moved, if there is one."""
-        if not self.waiting or (lanes := self._lanes.get(self._placement.replicas(key).old)) is None:
+        """Return for how long the queue of the key's writes or transactions has stood still, if there is one.
+
+        Clients hedge calls in a queue that stands still, and their copies compete for the same replicas. A saturated
+        lane gets its results in bursts, so a gap counts only beyond the target.
+        """
+        if not self.is_limiting or (lanes := self._lanes.get(self._placement.replicas(key).old)) is None:
             return None
-        limits = [lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit]
-        times = [limit.served_at for limit in limits if limit is not None and limit.queues]
-        return now - max(times) if times and max(times) > -_NEVER else None
+        limits = [limit for limit in (lanes[_WRITES].limit, lanes[_TRANSACTIONS].limit) if limit is not None]
+        times = [each.served_at + each.lane.target_s(_NEVER) for each in limits if each.queues or each.is_shedding]
+        return max(now - max(times), 0.0) if times and max(times) > -_NEVER else None
 
     def longest_wait_s(self, now: float) -> float:
         """Return for how long the oldest waiting request has waited."""
@@ -426,16 +440,18 @@ class Gate:
             lane.watched, lane.unanswered = operation, count
             return
         lane.unanswered += count
+        waited_s = now - watched.started_at
+        if is_overdue := lane.unanswered > _BACKLOG_MIN and waited_s > lane.target_for(watched, _OVERDUE_S):
+            lane.rate = min(lane.rate, lane.unanswered / waited_s)  # The earlier requests may have been far cheaper.
         served = lane.rate * lane.target_for(watched)
-        is_overdue = now > watched.started_at + lane.target_for(watched, _OVERDUE_S)
         if is_overdue or lane.unanswered > max(served, _BURST):
             limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else _BURST), now)
             lane.watched, lane.limit, self.is_limiting = None, limit, True
             self._limits.append(limit)
 
     def _open(self, limit: _Limit, now: float) -> None:
-        limit.probe_rounds, limit.window = 0, _NEVER
-        self._take_turns(limit, now)
+        for queue in limit.queues.values():
+            self._end_waits(limit, queue, list(queue.requests), now)
         limit.lane.limit = None
         self._limits.remove(limit)
         self.is_limiting = bool(self._limits)
@@ -448,7 +464,7 @@ class Gate:
             return
         limit.arrived += 1
         queue = limit.queues.get(connection)
-        if is_exempt and len(limit.exempt) < _EXEMPT_MAX:
+        if is_exempt and size <= _EXEMPT_BYTES_MAX and len(limit.exempt) < max(limit.window, _EXEMPT_MIN):
             if queue is not None and operation.key in queue.keys:
                 self._start_earlier(limit, connection, operation.key, now)
             limit.exempt.add(operation)
@@ -471,11 +487,11 @@ class Gate:
             self._waiting_bytes += size
 
     def _is_full(self) -> bool:
-        """Whether only a connection's first request may still wait, so that the others cannot shut it out (A4)."""
+        """Whether only a connection's first request may still wait, so that the others cannot shut it out (Y4)."""
         return self.waiting >= self._capacity.operations or self._waiting_bytes >= self._capacity.operation_bytes
 
     def _start_earlier(self, limit: _Limit, connection: object, key: bytes, now: float) -> None:
-        """Start a connection's waiting requests on a key, which an exempt one must not overtake (A2)."""
+        """Start a connection's waiting requests on a key, which an exempt one must not overtake (Y2)."""
         queue = limit.queues[connection]
         self._end_waits(limit, queue, [each for each in queue.requests if each.operation.key == key], now)
         if not queue.requests:
@@ -534,7 +550,7 @@ class Gate:
         self._started.append(operation)
 
     def _refuse(self, limit: _Limit, operation: Operation) -> None:
-        assert operation.started_at == _NEVER, "(A1)"
+        assert operation.started_at == _NEVER, "(Y1)"
         limit.refused += 1
         self.refusals += 1
         self._refused.append((operation, REFUSED))

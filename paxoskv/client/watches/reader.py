@@ -150,7 +150,7 @@ class WatchReader:
         # The application's pace.
         self._paced_until = -math.inf
         """When the scan in progress becomes overdue. The time that its polls take is not counted."""
-        self._reread_at = -math.inf
+        self._reread_at = self._postponed_read_at = -math.inf
         self._waiters: dict[asyncio.Future[None], bool] = {}
         """The application's waits, and whether each is for the whole first state."""
         self._was_impatient = False
@@ -162,9 +162,9 @@ class WatchReader:
         self._taken = 0
         """Events taken since their keys were last read again on demand."""
         self._alarm: asyncio.Future[None] | None = None
-        self.task = owner._background.start(self._run())
-        self.task.add_done_callback(self._on_done)
         self._subscription = Subscription(owner, shared, topic, self)
+        self.task = owner._background.start(self._run())  # Last, because an eager task runs at once.
+        self.task.add_done_callback(self._on_done)
 
     @property
     def _polls(self) -> Polls:
@@ -351,6 +351,14 @@ class WatchReader:
     def _is_left_behind(self) -> bool:
         return len(self._inbox) > 1
 
+    @property
+    def _is_starving(self) -> bool:
+        """Whether postponed keys wait for a slow application. They are read only once no event is left (W8).
+
+        A watch that keeps up with them goes on taking values from its polls, or it would never stop reading keys.
+        """
+        return self.backlog.has_postponed and self._machine.monotonic() > self._postponed_read_at + _FRESH_S
+
     async def _run(self) -> None:
         while True:
             may_rest = await self._step()
@@ -368,7 +376,7 @@ class WatchReader:
         backlog, wants_all = self.backlog, self._wants_first_state
         is_applications_turn = self._is_asked and self._machine.monotonic() > self._reread_at + _FRESH_S
         if self._is_left_behind:
-            self._apply(Values.REPLACING if backlog.is_full else Values.KEPT, has_waited=True)
+            self._apply(Values.REPLACING if backlog.is_full or self._is_starving else Values.KEPT, has_waited=True)
         elif self._is_scan_overdue and not (wants_all or self._is_drained or is_applications_turn):
             await self._poll(is_ahead=True)
         elif backlog and not wants_all:
@@ -414,12 +422,14 @@ class WatchReader:
     @property
     def _must_start_over(self) -> bool:
         """Whether the watch needs a scan, or an answer that the others in its subscription will not ask for."""
+        if self._polls.is_scanning:
+            return False  # The next page comes soon, and a scan always runs to its end (W5).
         if self._needs_scan:
-            return not self._polls.is_scanning
-        poll, is_shared = self._oldest, len(self._subscription.members) > 1
-        return (
-            is_shared and poll is not None and poll.outcome is None and poll.waits and self._follows_gap(poll.sent_at)
-        )
+            return True
+        poll = self._oldest
+        if poll is None or poll.outcome is not None or not self._subscription.has_been_shared:
+            return False
+        return poll.waits and self._follows_gap(poll.sent_at)
 
     def _move_to(self, subscription: Subscription) -> None:
         subscription.members[self] = None
@@ -437,6 +447,7 @@ class WatchReader:
         elif (found := self._subscription.find_another(self)) is not None:
             # That subscription's node sends what its members lack. Whatever else this watch lacks, it reads itself.
             self.backlog.postpone_differences(found[1].backlog)
+            found[0].has_been_shared = True
             self._move_to(found[0])
 
     async def _wait_for_poll(self, poll: SharedPoll, is_ahead: bool) -> None:
@@ -518,6 +529,7 @@ class WatchReader:
         sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, BATCH_BYTES)
         items = await self._read(keys)
         self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
+        self._postponed_read_at = self._machine.monotonic()
         if len(items) < len(keys):
             self.ask_for_scan()
         self._record_reads(bool(items), sent_at)

@@ -2,19 +2,23 @@
 
 import asyncio
 import itertools
+import types
 from dataclasses import replace
 
 import pytest
 from harness.rules import Rules
 
 from paxoskv.client.watches.backlog import BATCH_BYTES
+from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from sim.system import scripted
 from sim.system.scripted import run
-from sim.system.test_watches import far_away, open_watches, serving_node, without_quorum
+from sim.system.test_watches import far_away, follow, open_watches, serving_node, without_quorum
 
 READER = "client.watches.reader:WatchReader."
 SUBSCRIPTION = "client.watches.subscription:Subscription."
+POLLS = "client.watches.polls:Polls."
+BACKLOG = "client.watches.backlog:Backlog."
 PAGES = "core.watch.pages:Pages."
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 rules = Rules()
@@ -104,6 +108,35 @@ def test_a_value_that_returns_is_delivered_although_the_node_takes_it_for_a_rene
                     server.node.watches._hub.on_hints = server.node.driver.on_hints = lambda _: None  # No standby.
                 await writer.put("p/k", "a", ttl=1000)
             await all_current(stage, [copy], 0.5, b"p/k", b"a")
+
+    run(script, prefer=0)
+
+
+@rules.catches(
+    "W13",
+    "a doubt without a connection is dropped",
+    POLLS + "doubt",
+    "link.connection is not None and",
+    "link.connection is None or",
+)
+def test_a_value_that_returns_is_delivered_although_the_connection_was_down_when_the_client_read_another():
+    async def script(stage, kv):
+        async with stage.through(2) as writer, kv.watch(prefix="p/", skip_renewals=True) as watch:
+            await watch.first_state()
+            await asyncio.sleep(0.2)
+            watch._reader._subscription._standby.close()
+            with stage.paused(1):  # One batch brings both keys. The watch sends no poll while an event waits.
+                await writer.put("p/k", "a", ttl=1000)
+                await writer.put("p/other", "")
+            await asyncio.sleep(0.2)
+            assert len(watch._reader.backlog) == 2
+            await writer.put("p/k", "b", ttl=1000)
+            with stage.cut_link(1, None):
+                (link := watch._reader._polls.link).connection.close()
+                assert (await watch.next()).value == b"b"
+                await writer.put("p/k", "a", ttl=1000)
+            await stage.until(lambda: link.usable)
+            assert await follow(watch, {}, 5) == {b"p/k": b"a", b"p/other": b""}
 
     run(script, prefer=0)
 
@@ -278,6 +311,122 @@ def test_a_watch_that_takes_no_events_delays_no_other_and_holds_one_batch():
     run(script)
 
 
+@rules.catches("W14", "new events pass postponed keys", READER + "_step", " or self._is_starving", "")
+def test_a_slow_watch_gets_its_postponed_keys_although_another_keeps_polling_for_busy_ones():
+    async def script(stage, kv):
+        async def write():
+            while True:
+                await kv.put_many({f"p/busy/{number}": "v" for number in range(3)})
+                await asyncio.sleep(0.05)
+
+        Copy(kv)
+        async with kv.watch(prefix="p/") as slow:
+            await asyncio.sleep(0.1)
+            for key in "p/first", "p/second", "p/postponed":
+                await kv.put(key, bytes(BATCH_BYTES // 2))
+                await asyncio.sleep(0.1)
+            writing, keys = asyncio.create_task(write()), []
+            for _ in range(20):
+                keys.append((await slow.next()).key)
+                await asyncio.sleep(0.2)
+            writing.cancel()
+            assert b"p/postponed" in keys
+
+    run(script)
+
+
+@rules.catches("W14", "postponed keys cause more", READER + "_is_starving", "self._postponed_read_at", "-math.inf")
+def test_a_fast_watch_stops_reading_keys_although_another_polls_during_each_read():
+    async def script(stage, kv):
+        async def call(request, timeout):
+            calls.append(request)
+            await asyncio.sleep(0.1)
+            return await working_call(request, timeout)
+
+        copies, calls = [Copy(kv), Copy(kv)], []
+        await asyncio.sleep(0.1)
+        close_standby(copies[0])
+        working_call, kv._call = kv._call, call
+        copies[1].watch._reader.backlog._postponed.update(dict.fromkeys([b"p/x", b"p/y"], 2 * BATCH_BYTES))
+        async with stage.connect() as writer:
+            for number in range(50):
+                await writer.put(f"p/{number}", "v")
+                await asyncio.sleep(0.02)
+        await all_current(stage, copies, 1, b"p/49", b"v")
+        assert len(calls) == 2
+
+    run(script)
+
+
+@rules.catches("W14", "deleted keys stay postponed", BACKLOG + "add", "if self._postponed and", "if False and")
+def test_a_watch_that_takes_no_events_forgets_the_keys_that_come_and_go():
+    async def script(stage, kv):
+        Copy(kv)
+        async with kv.watch(prefix="p/") as slow:
+            await asyncio.sleep(0.1)
+            await kv.put("p/large", bytes(BATCH_BYTES))
+            for number in range(20):
+                await kv.put(f"p/{number}", "v")
+                await asyncio.sleep(0.02)
+                await kv.delete(f"p/{number}")
+                await asyncio.sleep(0.02)
+            assert len(slow._reader.backlog._postponed) <= 1
+
+    run(script)
+
+
+@rules.catches(
+    "W14",
+    "the last member waits for another's poll",
+    READER + "_must_start_over",
+    "not self._subscription.has_been_shared",
+    "len(self._subscription.members) == 1",
+)
+def test_a_watch_becomes_current_again_although_it_is_left_with_the_poll_of_a_closed_one():
+    async def script(stage, kv):
+        async def fail(request, timeout):
+            raise Unavailable("no quorum")
+
+        copy = Copy(kv)
+        async with kv.watch(prefix="p/") as slow:
+            await asyncio.sleep(0.1)
+            await kv.put("p/k", "v")
+            kv._call = fail
+            await stage.until(lambda: slow.error)
+            del kv._call
+            await copy.watch.aclose()
+            assert (await slow.next()).value == b"v"
+            await stage.until(lambda: slow.is_current, within_s=5)
+
+    run(script)
+
+
+def test_a_watch_starts_on_a_loop_that_runs_tasks_eagerly():
+    """Python 3.11 has no `asyncio.eager_task_factory`, so the test takes the task's first step itself."""
+
+    async def script(stage, kv):
+        def start(work):
+            if work.__qualname__ != "WatchReader._run":
+                return working_start(work)
+            awaited = work.send(None)
+
+            @types.coroutine
+            def resume():
+                yield awaited
+                yield from work.__await__()
+
+            async def finish():
+                await resume()
+
+            return working_start(finish())
+
+        working_start, kv._background.start = kv._background.start, start
+        async with kv.watch("k") as watch:
+            assert await watch.next(1)
+
+    run(script)
+
+
 @rules.catches(
     "W14", "a watch moves without comparing", READER + "_choose_subscription", "self.backlog.postpone_differences", "id"
 )
@@ -312,7 +461,7 @@ def test_a_watch_that_joins_another_is_not_sent_back_in_time_by_its_poll():
     async def script(stage, kv):
         async def delay(waits):
             batch = await next_batch(waits)
-            await asyncio.sleep(0.5 if batch.items else 0)
+            await asyncio.sleep(0.5 if any(value for _, value, _, _ in batch.items) else 0)
             return batch
 
         await kv.put("p/first", "")

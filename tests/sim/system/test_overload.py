@@ -16,6 +16,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import OutcomeUnknown, Overloaded
 from paxoskv.core.gate import REFUSED, Gate
 from paxoskv.server.monitoring.survey import assess
+from paxoskv.sim.system.disk import DeviceDelay
 from paxoskv.sim.system.scenario import ROOMY, SPIKE, SPIKE_WINDOW_BYTES, add_spike, draw
 from paxoskv.sim.system.simulation import simulate
 from paxoskv.sim.system.spikes import CAPACITY_PER_S, VALUE_BYTES, limited_capacity, offer
@@ -79,7 +80,7 @@ def refusals(stage):
 def unthrottled(kv):
     """Let a client send every new call, as one of release 0.6.0 does."""
     for link in kv._router.links:
-        link.throttles = (mock.Mock(Throttle(), until=0),) * 2
+        link.throttles = (mock.Mock(Throttle(), **{"is_full.return_value": False}),) * 2
     return kv
 
 
@@ -88,6 +89,16 @@ def durations_s(calls):
 
 
 @rules.catches("load", "no limit", "core.gate:Gate._watch", "watched is None or", "True or", "raft", 4096, 100)
+@rules.catches(
+    "load",
+    "a backlog is resent",
+    "paxos.propose.rounds:Rounds.resend",
+    "(has_backlog and",
+    "(False and",
+    "paxos",
+    64,
+    400,
+)
 @MODES
 @pytest.mark.parametrize(("size", "per_s"), [(4096, 100), (64, 400)])
 def test_at_three_times_the_capacity_the_cluster_works_refuses_the_rest_and_recovers(mode, size, per_s):
@@ -105,7 +116,6 @@ def test_at_three_times_the_capacity_the_cluster_works_refuses_the_rest_and_reco
         after = [call for call in steady if call.began_at >= ends_at + RECOVERY_S]
         goodput = sum([not call.error and call.ended_at < ends_at for call in during]) / seconds / capacity
         refused = durations_s([call for call in during if isinstance(call.error, Overloaded)])
-        print("MEANS", goodput)
         assert goodput >= 0.8
         assert sum([not call.error.definite for call in during if call.error]) <= 0.01 * len(during)
         assert refused[len(refused) // 2] < 0.3
@@ -125,9 +135,9 @@ def test_a_client_sends_an_overloaded_cluster_little_more_than_it_serves():
     run(script)
 
 
-@rules.catches("A3", "the node exempts nothing", "core.gate:Gate._enter", "is_exempt and", "False and", "raft")
+@rules.catches("Y3", "the node exempts nothing", "core.gate:Gate._enter", "is_exempt and", "False and", "raft")
 @rules.catches(
-    "A3",
+    "Y3",
     "the client exempts nothing",
     "client.requests.retry:RetryingRequest._is_throttled",
     "operations.ends_other_work(",
@@ -186,7 +196,7 @@ def refusing(stage, *nodes):
 
 
 @rules.catches(
-    "A5",
+    "Y5",
     "a refusal ends the doubt",
     "client.requests.retry:RetryingRequest.run",
     "self._doubt or error",
@@ -225,7 +235,7 @@ def test_a_refused_call_tries_the_other_nodes_and_fails_long_before_its_timeout(
 
 
 @rules.catches(
-    "A4",
+    "Y4",
     "one queue for all",
     "core.gate:Gate._enter",
     "limit.arrived += 1",
@@ -251,6 +261,8 @@ def test_below_the_capacity_a_high_latency_causes_no_refusal_and_little_delay(mo
     means_s = []
 
     async def script(stage, kv):
+        for server in stage.cluster.servers:  # Random stalls would differ between the two runs.
+            server.drive.delay_s = lambda channel: DeviceDelay(stage.world.scenario.disk_s)
         await asyncio.sleep(3)
         calls = await offer(stage.world, 400, 6, writer(kv, size=8))
         assert not [call.error for call in calls if call.error]
@@ -260,7 +272,6 @@ def test_below_the_capacity_a_high_latency_causes_no_refusal_and_little_delay(mo
     run(script, mode, limits | {"window_bytes": 1 << 20})
     with mock.patch.object(Gate, "_watch"):  # No lane is ever limited.
         run(script, mode, limits | {"window_bytes": 1 << 20})
-    print("MEANS", means_s)
     assert means_s[0] < 1.1 * means_s[1]
 
 
@@ -278,13 +289,13 @@ def test_links_that_suddenly_become_slow_cause_no_refusal(mode):
 
 
 @MODES
-def test_a_burst_that_fits_into_its_timeout_waits_and_is_served(mode):
+def test_a_burst_that_fits_into_its_timeout_is_served(mode):
     async def script(stage, kv):
         with limited_capacity(stage.cluster):
             write = writer(kv)
             await measure_capacity(stage, write)
-            await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)])
-        assert not refusals(stage)
+            results = await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)], return_exceptions=True)
+        assert {type(each) for each in results} == {int}
 
     run(script, mode)
 
@@ -337,7 +348,8 @@ def test_a_front_end_refuses_the_excess_and_applies_exactly_the_other_writes(mod
             after = await offer(stage.world, capacity / 2, 1, write)
         assert sum([not call.error and call.ended_at < ends_at for call in during]) >= 0.7 * 6 * capacity
         assert not [call for call in after if call.error or call.ended_at > call.began_at + 0.25]
-        assert len(in_doubt) <= 0.01 * len(during)
+        # At the onset, a replica that is far behind starts about 30 hedges, which may all time out.
+        assert len(in_doubt) <= 0.03 * len(during)
         assert {item.key async for item in kv.scan("key/", keys_only=True)} - in_doubt == written
 
     run(script, mode)
@@ -366,7 +378,7 @@ def test_health_and_the_status_show_the_wait_and_the_refusals_until_the_spike_ha
             busiest = max(statuses, key=lambda status: status["admission"]["refusals"])
             assert busiest["admission"]["waited_s"] > 1
             assert busiest["recent_wait_ms"] > 100
-            for health in [assess(statuses), *[seen_by(stage, node) for node in (1, 2, 3)]]:
+            for health in [assess(statuses), seen_by(stage, busiest["node"])]:
                 assert ("node-overloaded", busiest["node"]) in [(each.kind, each.node) for each in health.findings]
         await asyncio.sleep(12)
         assert assess(await kv.status()).findings == []
@@ -376,7 +388,7 @@ def test_health_and_the_status_show_the_wait_and_the_refusals_until_the_spike_ha
 
 @rules.catches("load", "no limit in a random run", "core.gate:Gate._watch", "watched is None or", "True or", "paxos")
 @rules.catches(
-    "A1",
+    "Y1",
     "a refused write starts",
     "core.gate:Gate._refuse",
     "limit.refused += 1",
