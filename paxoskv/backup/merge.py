@@ -10,6 +10,10 @@ every majority. Those nodes may be damaged, provided that it is known where thei
 A survivor that has lost votes may have formed a quorum with others like it, and voted at higher ballots or terms on top
 of an old state. Its records would then outrank acknowledged writes, and they can bring back collected keys. It is
 therefore used only for the slots of which no other survivor is a complete replica, and is never a witness.
+
+A *former member* is the set of files from before a rejoin whose node has not copied all keys yet. Tombstones may have
+been collected since it left. So it is used only for keys that no complete and undamaged replica can vouch for, and the
+result counts as possibly stale.
 """
 
 import heapq
@@ -40,7 +44,7 @@ class DamagedKey(NamedTuple):
 class Merge:
     """One pass over the records of all survivors."""
 
-    def __init__(self, survivors: Sequence[Survivor], has_unreadable: bool) -> None:
+    def __init__(self, survivors: Sequence[Survivor], has_unreadable: bool, former: Sequence[Survivor] = ()) -> None:
         """`has_unreadable` means that a further directory was given, but could not be used at all."""
         has_sound_voter = any(map(_is_sound_voter, survivors))
         trusted = [each for each in survivors if not (has_sound_voter and each.lost_votes)]
@@ -49,6 +53,9 @@ class Merge:
         """Complete once `records` is exhausted."""
         self.decisions = Decisions()
         self._survivors = survivors
+        self._former = former
+        self._former_slots: set[int] = set()
+        """The slots of the keys that were taken from a former member, other than those in `damaged_keys`."""
         self._voting_map = self.newest.cluster_map.in_force()
         self._is_raft = self.newest.storage.identity.mode == "raft"
         self._has_unnamed = has_unreadable or any(each.damage.has_unnamed for each in survivors)
@@ -74,22 +81,27 @@ class Merge:
         return [slot for slot in self._usable[survivor] if survivor.has_synced(slot)]
 
     def uncertain_slots(self) -> set[int]:
-        """Return the slots in which any key may have been affected by damage that names no keys."""
-        if not self._has_unnamed:
-            return set()
-        return {slot for slot in range(SLOTS) if not self._is_certain([], self._witnesses(slot, b""), slot)}
+        """Return the slots in which any key may have been affected by damage that names no keys.
+
+        The result is complete once `records` is exhausted.
+        """
+        slots = range(SLOTS) if self._has_unnamed else ()
+        return self._former_slots | {
+            slot for slot in slots if not self._is_certain([], self._witnesses(slot, b""), slot)
+        }
 
     def is_unaffected(self, key: bytes) -> bool:
         """Whether the key's slot survives and damage has made no difference. This also covers system keys."""
         slot = key_slot(key)
         holders = self._holders(slot)
-        is_covered = any(each.has_synced(slot) for each in holders)
+        is_covered = slot not in self._former_slots and any(each.has_synced(slot) for each in holders)
         return is_covered and self._is_certain(holders, self._witnesses(slot, key), slot)
 
     async def records(self) -> AsyncIterator[Record]:
         """Yield the chosen record of each key in order, including tombstones. Decided writes have been applied."""
         unseen = set(self._named)
         sources = {each: each.records(slots) for each, slots in self._usable.items()}
+        sources |= {each: each.records(each.usable_slots(each, needs_spares=True)) for each in self._former}
         async for key, copies in _group(sources, self.decisions.first_key):
             unseen.discard(key)
             if (record := self._decide(key, copies)) is not None:
@@ -104,6 +116,12 @@ class Merge:
         witnesses = self._witnesses(slot, key)
         is_certain = self._is_certain(holders, witnesses, slot)
         source = self._choose(key, witnesses if is_certain else holders, copies)
+        if self._former:
+            if (better := self._choose_former(key, witnesses, source, copies)) is not None:
+                source, is_certain = better, False
+                if key not in self._named:
+                    self._former_slots.add(slot)
+            copies = {each: copy for each, copy in copies.items() if each is source or each not in self._former}
         record = None if source is None else copies[source]
         decided = self.decisions.take(key)
         self.decisions.collect(copies, record)
@@ -121,6 +139,16 @@ class Merge:
             damaged_in = [each for each in self._survivors if key in each.damage.keys]
             self.damaged_keys.append(DamagedKey(key, outcome, damaged_in, saved))
         return record
+
+    def _choose_former(
+        self, key: bytes, witnesses: list[Survivor], source: Survivor | None, copies: Mapping[Survivor, Record]
+    ) -> Survivor | None:
+        """Return the former member whose record is newer than that of `source`, unless a witness knows better."""
+        slot = key_slot(key)
+        if any(each.has_synced(slot) and not each.lacks_keys for each in witnesses):
+            return None
+        best = self._choose(key, list(self._former), copies)
+        return best if best is not None and copies[best].rank > (copies[source].rank if source else 0) else None
 
     def _holders(self, slot: int) -> list[Survivor]:
         return [each for each, slots in self._usable.items() if slot in slots]

@@ -1,8 +1,8 @@
 """Builds a backup from the data directories of a cluster that has lost its quorum. The directories are only read.
 
 A node that rejoins after damage moves its files into a subdirectory, and only then copies the keys. If the cluster
-fails in between, the subdirectory is still one of its replicas. So `--skip-damaged` reads such subdirectories too, and
-uses those whose node is still a member.
+fails in between, the subdirectory may hold the last copy of a write, even if its node is no member any more. So
+`--skip-damaged` reads the subdirectories too, unless the directory itself shows that the rejoin has finished.
 """
 
 import contextlib
@@ -31,6 +31,7 @@ from paxoskv.wire.backup import RestoreProgress
 from paxoskv.wire.security.users import UserTable
 
 SKIP_DAMAGED: Final = "Add --skip-damaged to use what is readable and get a report of the rest."
+_SCRATCH_PREFIX: Final = ".paxoskv-salvage-"
 
 
 class DamagedDirectory(NamedTuple):
@@ -90,13 +91,16 @@ async def salvage(
 ) -> Salvaged:
     """Write the newest surviving value of every key to the new file `path`. Temporary copies are made beside it."""
     _check_unused(path)
-    given = {directory.resolve() for directory in directories}
-    kept = [each for directory in directories for each in _list_kept(directory) if each.resolve() not in given]
+    parents = [each for each in directories if skips_damage and _list_kept(each)]
     # A crash may have come before the successor had any files.
-    directories = [each for each in directories if not (skips_damage and _list_kept(each) and _is_vacated(each))]
-    _check_paths([*directories, *kept] if skips_damage else directories, path, skips_damage)
+    directories = [each for each in directories if not (each in parents and _is_vacated(each))]
+    _check_paths(directories, path, skips_damage)
+    unfinished = [each for each in parents if not await _has_finished_rejoin(each, path, report)]
+    kept = {each.resolve(): each for parent in unfinished for each in _list_kept(parent)}
+    directories = [*[each for each in directories if each.resolve() not in kept], *kept.values()]
+    _check_paths(directories, path, skips_damage)
     try:
-        return await _salvage(directories, kept, path, report, skips_damage)
+        return await _salvage(directories, list(kept.values()), path, report, skips_damage)
     except StorageError as error:
         raise StorageError(str(error).replace(errors.RESTORE_OR_REPLACE, SKIP_DAMAGED)) from error
 
@@ -106,6 +110,22 @@ def _list_kept(directory: Path) -> list[Path]:
     with contextlib.suppress(OSError):  # Reading the directory itself reports this.
         return [each for each in damaged_files.list_complete(directory) if not _is_vacated(each)]
     return []
+
+
+async def _has_finished_rejoin(directory: Path, path: Path, report: Callable[[str], None]) -> bool:
+    """Whether the directory's node has copied all its keys. If damage leaves that in doubt, it has not."""
+    if _is_vacated(directory):
+        return False
+    report(f"checking the rejoin of {directory}")
+    with (
+        contextlib.suppress(OSError, StorageError, AssertionError),  # Salvage itself reports these.
+        locking.lock_for_reading(directory),
+        tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX, dir=path.parent) as scratch,
+    ):
+        async with open_copy(directory, Path(scratch), skips_damage=True, report=report) as survivor:
+            await survivor.recover()
+            return survivor.has_finished_joining and not survivor.damage.has_unnamed
+    return False
 
 
 def _is_vacated(directory: Path) -> bool:
@@ -129,11 +149,11 @@ async def _salvage(
 
     async with contextlib.AsyncExitStack() as stack:
         locked, opened, survivors = [], [], []
-        for directory in [*directories, *kept] if skips_damage else directories:
+        for directory in directories:
             with skipping(directory, OSError):
                 stack.enter_context(locking.lock_for_reading(directory))
                 locked.append(directory)
-        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=".paxoskv-salvage-", dir=path.parent)))
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX, dir=path.parent)))
         for index, directory in enumerate(locked):
             report(f"copying {directory}")
             with skipping(directory, StorageError):
@@ -163,11 +183,12 @@ async def _salvage(
         if not survivors:
             raise StorageError(f"no directory is readable: {'; '.join(each.problems[0] for each in skipped)}")
         newest = Merge(survivors, has_unreadable=False).newest.cluster_map
-        survivors = [each for each in survivors if each.directory not in kept or each.node in newest.ids]
+        former = [each for each in survivors if each.directory in kept and each.node not in newest.ids]
+        survivors = [each for each in survivors if each not in former]
         for each in survivors:
-            if not skips_damage and newest.move and each.node in newest.move.joining and _list_kept(each.directory):
+            if not skips_damage and not each.has_finished_joining and _list_kept(each.directory):
                 raise StorageError(f"{each.directory} has not finished its rejoin after damage. {SKIP_DAMAGED}")
-        return await _write_backup(survivors, skipped, pieces, path, report)
+        return await _write_backup(survivors, former, skipped, pieces, path, report)
 
 
 def _check_unused(path: Path) -> None:
@@ -238,17 +259,23 @@ def _cluster_facts(survivor: Survivor) -> dict[str, str]:
 
 async def _write_backup(
     survivors: Sequence[Survivor],
+    former: Sequence[Survivor],
     skipped: list[DamagedDirectory],
     pieces: LogPieces | None,
     path: Path,
     report: Callable[[str], None],
 ) -> Salvaged:
-    merge = Merge(survivors, has_unreadable=bool(skipped))
+    merge = Merge(survivors, has_unreadable=bool(skipped), former=former)
     damaged = skipped + [
         DamagedDirectory(each.directory, each.damage.problems, is_skipped=False, has_unnamed=each.damage.has_unnamed)
         for each in survivors
         if each.damage.problems
     ]
+    for each in former:
+        use = (
+            f"{each.directory} is from before an unfinished rejoin, and is used only where no complete replica is left"
+        )
+        damaged.append(DamagedDirectory(each.directory, [*each.damage.problems, use], False, each.damage.has_unnamed))
     identity, now_ms = merge.newest.storage.identity, time.time_ns() // 1_000_000
     missing_slots = _ranges(set(range(SLOTS)) - merge.covered_slots())
     header = file.Header(
@@ -274,7 +301,7 @@ async def _write_backup(
                     users = file.Users.of(UserTable.decode(value))
                 writer.add([(key, value, version, expires_at)])
                 report(f"saved {writer.keys:,} keys")
-        highest = [await survivor.highest_version() for survivor in survivors]
+        highest = [await survivor.highest_version() for survivor in (*survivors, *former)]
         writer.finish(max(merge.decisions.highest_version, *highest), users)
         _check_unused(path)  # A salvage can take hours.
     nodes = sorted(survivor.node for survivor in survivors)

@@ -84,6 +84,15 @@ class Survivor(ABC):
         """Higher for a node that knows a later state of the cluster."""
         self.recency_max: tuple[int, int] | None = None
         """In Raft mode, a bound on the `recency` that the node had without damage, if one is known."""
+        self.lacks_keys = False
+        """In Paxos mode, whether a move has finished before this node had copied the slots that it gained."""
+
+    @property
+    def has_finished_joining(self) -> bool:
+        """Whether the node has become a full member, and has copied all its keys."""
+        move = self.cluster_map.move
+        is_joining = self.storage.membership.joining or (move is not None and self.node in move.joining)
+        return not (is_joining or self.lacks_keys)
 
     def find_loss(self, other: "Survivor") -> str:
         """Return this node's proof that the other directory has lost votes, or "". The two may never have met."""
@@ -165,6 +174,7 @@ class PaxosSurvivor(Survivor):
         self.recency = (self.cluster_map.epoch, 0 if membership.joining else membership.file_epoch)
         self._stale_slots = engine.maps.stale_slots
         self._move_synced = engine.maps.latest.cursor is None
+        self.lacks_keys = engine.maps.lacks_keys
 
     def usable_slots(self, newest: Survivor, needs_spares: bool) -> set[int]:
         # Tombstones are collected without asking former replicas, whose records could bring deleted keys back.

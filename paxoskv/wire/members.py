@@ -167,12 +167,15 @@ class JoinRequest(Struct, frozen=True):
     standby: bool = False
     """Only ask whether a `Replace` has admitted the candidate."""
     rejoin: bool = False
-    """Replace the member that has the candidate's peer address, if there is one. With `replaces`, the request is
-    refused once that node has left."""
+    """Replace the member that has the candidate's peer address, if there is one."""
     cluster: str = ""
     """The name in the candidate's cluster.toml, if it has one."""
     is_exposed: bool = False
     """The candidate would listen beyond loopback without TLS or `--insecure`, which only an open cluster allows."""
+    cluster_id: str = ""
+    """In a rejoin after damage: the id of the cluster to which the directory belongs, if it is known."""
+    former_ids: tuple[_Number, ...] = ()
+    """In a rejoin that no operator has asked for: the only members that it may replace. Release 0.6.0 ignores this."""
 
 
 class Admission(Struct, frozen=True):

@@ -34,6 +34,19 @@ def write_and_damage(cluster):
         cluster.start(1)
     data = cluster.config.node(3).data
     (data / datafile.FILE).write_bytes((data / datafile.FILE).read_bytes().replace(b"precious", b"qrecious"))
+    lost_votes.mark(data, lost_votes.DAMAGE + "injected")  # The mark of a start would wait for a second check.
+    return data
+
+
+def admit_without_keys(cluster):
+    """Let node 3 be admitted as node 4, which copies no key. Return its directory."""
+    data = write_and_damage(cluster)
+    # The node reaches its peers' client ports, but not their peer ports.
+    routes = [
+        ("--peer-route", str(cluster.config.node(peer).peer), str(cluster.config.node(3).client)) for peer in (1, 2)
+    ]
+    cluster.start(3, ["--data", str(data), *routes[0], *routes[1]])
+    eventually(lambda: "event=admitted" in cluster.nodes[3].log_path.read_text())
     return data
 
 
@@ -41,13 +54,7 @@ def write_and_damage(cluster):
 def admitted(request, tmp_path):
     """The directory of node 3, which was admitted as node 4. Its peers were lost before it had copied any key."""
     with running_cluster(tmp_path / "old", mode=request.param) as cluster:
-        data = write_and_damage(cluster)
-        # The node reaches its peers' client ports, but not their peer ports.
-        routes = [
-            ("--peer-route", str(cluster.config.node(peer).peer), str(cluster.config.node(3).client)) for peer in (1, 2)
-        ]
-        cluster.start(3, ["--data", str(data), *routes[0], *routes[1]])
-        eventually(lambda: "event=admitted" in cluster.nodes[3].log_path.read_text())
+        data = admit_without_keys(cluster)
         for node in (1, 2, 3):
             cluster.signal(node, signal.SIGKILL)
     return data
@@ -89,4 +96,49 @@ def test_salvage_ignores_the_old_files_of_a_rejoin_that_has_finished(tmp_path, m
             kv.delete(b"damaged")
     saved, summary = salvage(tmp_path, *[node.data for node in cluster.config.nodes.values()])
     assert (saved, summary["nodes"], summary["damaged_directories"]) == (VALUES, [1, 2, 4], [])
-    assert damaged_files.list_complete(data)
+
+    [aside] = damaged_files.list_complete(data)
+    (aside / datafile.FILE).write_bytes(bytes(8192))
+    saved, summary = salvage(tmp_path, data)
+    assert (saved, summary["damaged_directories"], summary["uncertain_slots"]) == (VALUES, [], [])
+
+
+@pytest.fixture(scope="module", params=["paxos", "raft"])
+def departed(request, tmp_path_factory):
+    """The directories of nodes 1 and 3. Node 3 has left the cluster, although its successor has copied no key."""
+    with running_cluster(tmp_path_factory.mktemp("departed") / "old", mode=request.param) as cluster:
+        with paxoskv.sync.connect(cluster.endpoints[2], discover=False, timeout=60) as kv:
+            kv.put_many({b"rare": b"treasure", b"deleted": b"old"})
+        data = admit_without_keys(cluster)
+        cluster.signal(3, signal.SIGKILL)
+        with paxoskv.sync.connect(cluster.endpoints[:2], timeout=60) as kv:
+            kv.delete(b"deleted")
+        run(cluster, "member", "abort")
+        run(cluster, "member", "remove", "3", "--yes")
+        first = cluster.config.node(1).data
+        eventually(lambda: 3 in node_files.departed_nodes(first))
+        assert cluster.stop(1) == 0
+    (first / datafile.FILE).write_bytes((first / datafile.FILE).read_bytes().replace(b"treasure", b"xreasure"))
+    return first, data
+
+
+def test_the_old_files_of_a_node_that_has_left_supply_only_the_keys_that_would_be_lost(departed, tmp_path):
+    saved, summary = salvage(tmp_path, *departed)
+    assert saved == VALUES | {b"rare": b"treasure", b"damaged": b"precious"}
+    assert [(each["key"], each["outcome"]) for each in summary["damaged_keys"]] == [("rare", "stale")]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("departed", ["paxos"], indirect=True)
+@pytest.mark.parametrize(
+    ("where", "old", "new"),
+    [
+        ("merge:Merge._choose_former", "if any(", "if True or any("),
+        ("merge:Merge._choose_former", "if any(", "if False and any("),
+        ("salvage:_has_finished_rejoin", "return survivor.has_finished_joining and", "return"),
+    ],
+    ids=["never used", "always used", "every rejoin has finished"],
+)
+def test_a_mutant_that_misuses_the_old_files_is_caught(departed, tmp_path, where, old, new):
+    with planted(Mutant("old files", "V6", f"paxoskv.backup.{where}", old, new)), pytest.raises(AssertionError):
+        test_the_old_files_of_a_node_that_has_left_supply_only_the_keys_that_would_be_lost(departed, tmp_path)

@@ -97,6 +97,9 @@ async def ask_to_join(
             raise BadRequest(f"the cluster {RUNS_OLD_RELEASE}") from None
         if not (are_recent := anonymous._router.has_feature(features.OLDEST_PEER_FEATURE)):
             await _refuse_old_nodes(endpoints, connect_anonymously)
+        if request.former_ids and not anonymous._router.has_feature(features.CHECKED_READS):
+            # A member of release 0.6.0, which lacks that feature, would check neither the cluster id nor the node's.
+            raise BadRequest("until all members are upgraded, a damaged node rejoins only with --rejoin")
         if request.rejoin and ca is not None:
             try:
                 return await call(anonymous, wire.REJOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)

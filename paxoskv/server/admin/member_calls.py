@@ -18,7 +18,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import move_plan, standby
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.members import Execute, Members, Planner
-from paxoskv.server.membership.rejoin import CertificateCheck, departed, predecessor, require_predecessor
+from paxoskv.server.membership.rejoin import CertificateCheck, former_self, predecessor, require_predecessor
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing
@@ -275,7 +275,7 @@ class MemberCalls:
                 caller.user,
                 candidate,
                 lambda current: (
-                    ((departed(current, request) or predecessor(current, candidate)) if request.rejoin else 0)
+                    ((former_self(current, request) or predecessor(current, candidate)) if request.rejoin else 0)
                     or request.replaces
                 ),
             )
@@ -292,7 +292,7 @@ class MemberCalls:
             return await self._admit(
                 "its certificate",
                 candidate,
-                lambda current: departed(current, request) or require_predecessor(current, candidate),
+                lambda current: former_self(current, request) or require_predecessor(current, candidate),
             )
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))
@@ -303,6 +303,11 @@ class MemberCalls:
             raise BadRequest(
                 f"the new node's cluster.toml is for cluster {framing.shown(request.cluster)}, but node "
                 f"{self._context.id} belongs to {own!r}; check --join and --config"
+            )
+        if request.cluster_id not in ("", self._cluster.id):
+            raise BadRequest(
+                f"the directory belongs to another cluster with the same name: its cluster id is "
+                f"{framing.shown(request.cluster_id)}, and node {self._context.id} has {self._cluster.id!r}"
             )
         if request.is_exposed and self._context.options.protection == REQUIRED:
             raise BadRequest(

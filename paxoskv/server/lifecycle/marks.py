@@ -9,6 +9,7 @@ records. If it records none, they must be the very files that were marked.
 """
 
 from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.monitoring.logs import Log
@@ -16,29 +17,35 @@ from paxoskv.storage.directory import lost_votes
 from paxoskv.storage.errors import without_remedy
 
 
-async def clear_if_disproved(directory: DataDirectory, log: Log) -> None:
-    """Do nothing unless the directory has a mark that a full check can disprove. Raises StorageError."""
+async def clear_if_disproved(directory: DataDirectory, log: Log) -> StorageError | None:
+    """Check a directory whose mark a full check can disprove. Return why the mark is kept, or else None.
+
+    Raises StorageError.
+    """
     if not lost_votes.can_be_disproved(directory.read_lost_votes()):
-        return
+        return None
     with directory.locked():
         evidence = directory.read_lost_votes()  # Another process may have run until now.
         if evidence is None or not lost_votes.can_be_disproved(evidence):
-            return
+            return None
         log.warning("checking a marked directory", reason=evidence, effect="this reads all its data from the disk")
         try:
             commits = await directory.check_from_disk()
         except StorageError as error:
-            log.error("mark kept", reason=without_remedy(error))
-            return
+            return _keep(log, error)
         # A disk that has lost all of its latest writes is consistent. The node saw a mixture with its cache as damage.
         marked_commits = lost_votes.commits_of(evidence)
         if marked_commits is not None and commits < marked_commits:
-            log.error("mark kept", reason=f"the files end at commit {commits}")
-            return
+            return _keep(log, Damaged(f"the files end at commit {commits}"))
         if marked_commits is None and directory.has_changed_since_mark():
-            log.error("mark kept", reason="the files have changed since they were marked, and may be an older copy")
-            return
+            return _keep(log, Damaged("the files have changed since they were marked, and may be an older copy"))
         # A rejoin may have begun. Beside a ticket, a database without a mark would be set aside as unused.
         directory.delete(node_files.TICKET)
         directory.delete(lost_votes.FILE)
         log.warning("mark removed", reason="the files are intact", effect="check the system log for read errors")
+        return None
+
+
+def _keep(log: Log, reason: StorageError) -> StorageError:
+    log.error("mark kept", reason=without_remedy(reason))
+    return reason

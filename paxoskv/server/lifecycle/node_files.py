@@ -49,6 +49,8 @@ class SavedSettings(Struct, frozen=True):
     """The client addresses of the other members that `config` lacks. A rejoin cannot read them from damaged files."""
     first_id: int = 0
     """After a rejoin: the id of the first node that this directory has held."""
+    cluster_id: str = ""
+    """A copy of the database's, for a rejoin after damage. Releases up to 0.6.0 do not record it."""
 
     @property
     def is_removed(self) -> bool:

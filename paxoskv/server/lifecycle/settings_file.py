@@ -10,6 +10,7 @@ from paxoskv.core.features import OLDEST_PEER_RELEASE
 from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.membership.cluster_state import stored_cluster_id
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.security.protection import REQUIRED, UNSTATED
@@ -26,7 +27,10 @@ class SettingsFile:
         self._directory = directory
         self._storage = storage
         self._settings = replace(
-            settings, oldest_peer_release=OLDEST_PEER_RELEASE, file_epoch=storage.membership.file_epoch
+            settings,
+            oldest_peer_release=OLDEST_PEER_RELEASE,
+            file_epoch=storage.membership.file_epoch,
+            cluster_id=stored_cluster_id(storage),
         )
         self._log = log
         self._writing = asyncio.Lock()
@@ -64,6 +68,7 @@ class SettingsFile:
         contacts = tuple([address for address in others if address and address not in listed])
         file_epoch = self._storage.membership.file_epoch
         settings = replace(self._settings, departed=departed, contacts=contacts, file_epoch=file_epoch)
+        settings = replace(settings, cluster_id=stored_cluster_id(self._storage))
         if settings != self._settings:
             self._settings = settings
             await self.save()

@@ -47,12 +47,17 @@ async def store_cluster_state(storage: Storage, cluster_id: str, features: Colle
     await storage.save_metadata({_ID: cluster_id, _FEATURES: " ".join(sorted(features))})
 
 
+def stored_cluster_id(storage: Storage) -> str:
+    """Return the id of the node's cluster, or "" if the node has not stored one yet."""
+    return storage.metadata.get(_ID, "")
+
+
 class ClusterState:
     """One node's copy of the state. `on_change` is called when there is news for peers or clients."""
 
     def __init__(self, context: NodeContext, storage: Storage, on_change: Callable[[], None]) -> None:
         """Raises StorageError if the stored state is damaged or needs a newer release."""
-        self.id = storage.metadata.get(_ID, "")
+        self.id = stored_cluster_id(storage)
         """Empty until known. A chosen id is durable on a majority, so it is usable before this node has stored it."""
         self.capabilities = peer.CAPABILITIES
         self._context = context

@@ -121,10 +121,14 @@ async def join(startup: Startup, ask: Ask, log: Log, wait_s: float = math.inf) -
 
 
 def _in_place_of(request: JoinRequest, cluster: ClusterConfig, previous: SavedSettings) -> JoinRequest:
-    """Return the request of a damaged node. Without `--rejoin`, a node that the cluster has removed stays out."""
+    """Return the request of a damaged node. Without `--rejoin`, it may only take its own place (V6)."""
+    # If the node's own join was aborted, the member at its address is the one that it was replacing.
+    former_ids = (previous.node, previous.replaced) if previous.replaced else (previous.node,)
     return structs.replace(
         request,
-        replaces=0 if request.rejoin else previous.node,
+        replaces=0,
+        former_ids=() if request.rejoin else former_ids,
+        cluster_id=previous.cluster_id,
         standby=False,
         rejoin=True,
         cluster=cluster.cluster,
@@ -202,5 +206,6 @@ def _settings(startup: Startup, own: NodeConfig, admission: Admission) -> SavedS
         replaced=replaced,
         name=startup.name,
         protection=chosen,
+        cluster_id=admission.cluster_id,
         contacts=tuple([each.client for each in first_map.members if each.client not in ("", addresses["client"])]),
     )

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import PaxosKVError, PermissionDenied, Unavailable
+from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied, Unavailable
 from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import standby
 from paxoskv.server.membership.move_plan import Busy
@@ -29,12 +29,21 @@ def predecessor(current: ClusterMap, candidate: Candidate) -> int:
     return max([member.id for member in current.members if member.peer == candidate.peer], default=0)
 
 
-def departed(current: ClusterMap, request: JoinRequest) -> int:
-    """Return the id of a damaged node that rejoins, if it is no member any more, and otherwise 0.
+def former_self(current: ClusterMap, request: JoinRequest) -> int:
+    """Return the member that a rejoin without an option replaces, or 0 for any other request. Raises BadRequest.
 
-    The plan to replace that id is refused, so an old directory cannot displace the successor at its address (V6).
+    That member has both the candidate's address and one of its former ids (V6). The candidate answers at that address,
+    so a copy of the directory evicts no node that runs elsewhere, and an old directory does not displace its successor.
     """
-    return 0 if request.replaces in current.ids else request.replaces
+    candidate = request.candidate
+    if not request.former_ids or any([member.disk == candidate.disk for member in current.members]):
+        return 0
+    if (node := predecessor(current, candidate)) in request.former_ids:
+        return node
+    own = request.former_ids[0]
+    if own in current.ids:
+        raise BadRequest(f"node {own} is not the member at {candidate.peer}, so this directory may be a copy")
+    raise BadRequest(f"node {own} has already been removed")
 
 
 def require_predecessor(current: ClusterMap, candidate: Candidate) -> int:

@@ -1,7 +1,7 @@
 """The subdirectories in which a node that has rejoined keeps its damaged files (protocol.md, V6).
 
-Until the move that admits the node has finished, those files may hold the last copy of a write, so `salvage` reads
-them. Afterwards the subdirectories only count the rejoins, and the operator deletes them.
+Until the node has copied all its keys, which can be later than the end of its move, those files may hold the last copy
+of a write, so `salvage` reads them. Afterwards they only count the rejoins, and the operator deletes them.
 
 Files move one at a time, and the mark moves last. So a subdirectory with a mark is complete. One without a mark holds
 part of the files of its marked parent.

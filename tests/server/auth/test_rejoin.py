@@ -320,7 +320,7 @@ async def test_a_damaged_node_that_needs_a_login_keeps_its_files_and_asks_for_an
 async def test_a_certificate_does_not_let_a_node_that_has_left_replace_its_successor(scene):
     scene.members = {1: scene.first, 3: scene.address}
     with pytest.raises(BadRequest, match="already been removed"):
-        await scene.rejoin(replaces=2)
+        await scene.rejoin(former_ids=(2,))
 
 
 async def test_a_refused_node_is_admitted_once_its_certificate_is_corrected(tmp_path):

@@ -3,26 +3,35 @@
 import asyncio
 import itertools
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from harness.rules import Rules
+from msgspec import structs
 
+from paxoskv.client.admin.members import begin_change
+from paxoskv.core import features
 from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle.run import REVIEW_S_MIN
 from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.damage import PROBE_S
 from paxoskv.server.scrubber import INTERVAL_S
 from paxoskv.sim.system import disk
+from paxoskv.storage import errors
 from paxoskv.storage.directory import lost_votes
-from paxoskv.wire.members import Remove
+from paxoskv.wire.members import Abort, Remove
 from sim.system.changes import apply, replace_disk, settled
 from sim.system.faults import seen_by
 from sim.system.scripted import run
-from sim.system.test_damage_mark import damage
+from sim.system.test_damage_mark import damage, end_read_errors, fail_reads_until_marked, start_with_rejoin
 from sim.system.test_lost_votes import both_modes, marked, read, write
 
 rules = Rules()
 STARTUP = "server.lifecycle.startup:Startup."
+RUN = "server.lifecycle.run:"
 EVIDENCE = lost_votes.DAMAGE + "injected"
 
 
@@ -222,9 +231,9 @@ def test_a_damaged_node_that_was_removed_stays_out():
 @rules.catches(
     "V6",
     "an old directory displaces its successor",
-    "server.membership.rejoin:departed",
-    "0 if request",
-    "0 if True or request",
+    "server.membership.rejoin:former_self",
+    "in request.former_ids:",
+    "> 0:",
     also=("server.admin.member_calls",),
 )
 def test_an_old_marked_directory_does_not_replace_its_successor():
@@ -238,6 +247,186 @@ def test_an_old_marked_directory_does_not_replace_its_successor():
         server.drive.restore(image)
         server.start()
         await stage.until(lambda: "already been removed" in server.exit_reason)
+
+    run(script)
+
+
+@both_modes
+@pytest.mark.parametrize("is_running", [True, False])
+@rules.catches(
+    "V6",
+    "a copy evicts the member",
+    "server.membership.rejoin:former_self",
+    "predecessor(current, candidate)",
+    "request.former_ids[0]",
+    "paxos",
+    True,
+    also=("server.admin.member_calls",),
+)
+def test_a_marked_copy_at_another_address_replaces_nobody(mode, is_running):
+    async def script(stage, _):
+        await write(stage, "v")
+        copy = stage.cluster.add_server(None)
+        copy.drive.restore(stage.server(3).drive.take_image())
+        if not is_running:
+            await stage.stop(3)
+        mark(copy)
+        addresses = {"client": copy.client_address, "peer": copy.peer_address}
+        flags = addresses | {f"listen_{port}": address for port, address in addresses.items()}
+        copy.startup = Startup(None, 0, {"data": "data", **flags})
+        copy.start()
+        await stage.until(lambda: "may be a copy" in copy.exit_reason)
+        assert stage.cluster.map.epoch == 0
+
+    run(script, mode)
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "has_rejoin", "reason"),
+    [("other", False, "another cluster"), ("other", True, "another cluster"), ("", False, "marked as damaged")],
+)
+@rules.catches(
+    "V6",
+    "any cluster will do",
+    "server.admin.member_calls:MemberCalls._check_cluster",
+    "if request.cluster_id not",
+    "if False and request.cluster_id not",
+    *("other", False, "another cluster"),
+)
+@rules.catches(
+    "V6",
+    "an unknown cluster will do",
+    STARTUP + "replaces_damaged",
+    "not saved.cluster_id",
+    "False",
+    "",
+    False,
+    "marked",
+)
+def test_a_marked_directory_of_another_or_an_unknown_cluster_replaces_nobody(cluster_id, has_rejoin, reason):
+    async def script(stage, _):
+        server = stage.server(3)
+        mark(server)
+        files = server.drive.files
+        files[node_files.SETTINGS] = structs.replace(files[node_files.SETTINGS], cluster_id=cluster_id)
+        server.startup = replace(server.startup, rejoin=has_rejoin)
+        server.start()
+        await stage.until(lambda: reason in server.exit_reason)
+        assert stage.cluster.map.epoch == 0
+
+    run(script)
+
+
+@rules.catches(
+    "V6",
+    "members of 0.6.0 are asked",
+    "client.admin.members:ask_to_join",
+    "if request.former_ids and",
+    "if False and",
+    also=("sim.system.nodes",),
+)
+def test_a_damaged_node_needs_the_option_until_all_members_are_upgraded():
+    initialize = ClusterState.__init__
+
+    def start(state, context, *arguments):
+        initialize(state, context, *arguments)
+        if context.id == 1:
+            state.capabilities = tuple([each for each in state.capabilities if each != features.CHECKED_READS])
+
+    async def script(stage, _):
+        server = stage.server(3)
+        mark(server)
+        server.start()
+        await stage.until(lambda: "only with --rejoin" in server.exit_reason)
+        start_with_rejoin(server)
+        await until_members(stage, 1, 2, 4)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ClusterState, "__init__", start)
+        run(script)
+
+
+@pytest.mark.parametrize("finder", ["scrub", "start"])
+@pytest.mark.parametrize("is_lasting", [False, True])
+@rules.catches(
+    "V6", "one check is enough", RUN + "_confirm_damage", "timeout(REVIEW_S_MIN)", "timeout(0)", "scrub", False
+)
+def test_a_node_rejoins_only_if_a_second_check_still_finds_the_damage(finder, is_lasting):
+    async def script(stage, _):
+        server = stage.server(3)
+        if finder == "scrub":
+            await fail_reads_until_marked(stage, 3)
+        else:
+            await damage(stage, disk.FLIPPED_BIT, 3)
+            server.kill()
+            server.drive.database.is_large = False
+        server.start()
+        await asyncio.sleep(REVIEW_S_MIN - 1)
+        assert (marked(stage), stage.cluster.map.epoch) == ([3], 0)
+        if not is_lasting:
+            end_read_errors(stage, 3)
+        await stage.until(lambda: server.node)
+        await until_members(stage, 1, 2, 4 if is_lasting else 3)
+        assert await read(stage, 3) == {b"v"}
+
+    run(script)
+
+
+UNREAD = errors.ReadFailed("injected")
+
+
+@pytest.mark.parametrize(
+    "findings",
+    [(UNREAD, UNREAD), (UNREAD, Damaged("x")), (Damaged("x"), errors.DiskFull("full")), (StorageError("denied"),) * 2],
+    ids=["unread", "first unread", "disk full", "no permission"],
+)
+@rules.catches(
+    "V6", "any error is damage", RUN + "_confirm_damage", "Damaged | Unusable", "StorageError", (UNREAD,) * 2
+)
+def test_a_check_that_cannot_finish_starts_no_rejoin(findings):
+    async def script(stage, _):
+        await fail_reads_until_marked(stage, 3)
+        end_read_errors(stage, 3)
+        server = stage.server(3)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(disk.SimulatedDirectory, "check_from_disk", AsyncMock(side_effect=findings))
+            server.start()
+            await stage.until(lambda: "could not finish" in server.exit_reason, REVIEW_S_MIN + 5)
+        await stage.start(3)
+        assert (marked(stage), stage.cluster.map.epoch) == ([], 0)
+
+    run(script)
+
+
+@both_modes
+@rules.catches(
+    "V6", "an aborted join strands", "server.membership.join:_in_place_of", "if previous.replaced", "if False", "paxos"
+)
+def test_a_node_that_is_damaged_again_while_it_joins_rejoins_after_that_move_is_aborted(mode):
+    async def script(stage, kv):
+        await write(stage, "v")
+        server = stage.server(3)
+        mark(server)
+        server.start()
+        while server.node is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.0005)
+        mark(server)
+        await asyncio.sleep(3)
+        await begin_change(kv, Abort(stage.cluster.map.epoch))
+        await until_members(stage, 1, 2, 3)
+        server.start()
+        await until_members(stage, 1, 2, 5)
+        assert await read(stage, 3) == {b"v"}
+
+    run(script, mode)
+
+
+def test_a_marked_node_exits_even_if_deciding_on_its_rejoin_fails(monkeypatch):
+    async def script(stage, _):
+        await damage(stage, disk.LOST_WRITE, 3)
+        monkeypatch.setattr(Startup, "replaces_damaged", Mock(side_effect=KeyError))
+        await stage.until(lambda: not stage.server(3).is_running, INTERVAL_S + 5)
+        assert stage.server(3).exit_code == 3
 
     run(script)
 
