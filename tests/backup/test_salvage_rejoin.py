@@ -1,19 +1,26 @@
 """A rejoin after damage that cannot finish leaves salvage all the files that it would have had without it (V6)."""
 
+import asyncio
 import json
 import signal
 
 import pytest
+from backup.test_salvage_transactions import Replica
 from harness.backups import read_backup, run
 from harness.mutants import Mutant, planted
 from harness.processes import running_cluster
+from harness.rules import Rules
 from harness.waiting import eventually
 
 import paxoskv.sync
+from paxoskv.backup.merge import Merge
+from paxoskv.backup.survivor import Record
+from paxoskv.core.slots import key_slot
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.storage.directory import damaged_files, datafile, lost_votes
 
+rules = Rules()
 VALUES = {b"key %d" % number: b"value %d" % number for number in range(50)}
 
 
@@ -103,6 +110,22 @@ def test_salvage_ignores_the_old_files_of_a_rejoin_that_has_finished(tmp_path, m
     assert (saved, summary["damaged_directories"], summary["uncertain_slots"]) == (VALUES, [], [])
 
 
+@pytest.mark.parametrize("lacks_keys", [False, True])
+@rules.catches(
+    "V6", "old files revive a key", "backup.merge:Merge._choose_former", "if any(", "if False and any(", False
+)
+def test_old_files_supply_a_key_without_a_record_only_if_no_complete_replica_remains(lacks_keys):
+    replica, former = Replica(1, "paxos", []), Replica(3, "paxos", [Record(b"k", 9, b"old", 9, 0)])
+    replica.lacks_keys = lacks_keys
+    merge = Merge([replica], has_unreadable=False, former=[former])
+
+    async def list_keys():
+        return [record.key async for record in merge.records()]
+
+    expected = ([b"k"], {key_slot(b"k")}) if lacks_keys else ([], set())
+    assert (asyncio.run(list_keys()), merge.uncertain_slots()) == expected
+
+
 @pytest.fixture(scope="module", params=["paxos", "raft"])
 def departed(request, tmp_path_factory):
     """The directories of nodes 1 and 3. Node 3 has left the cluster, although its successor has copied no key."""
@@ -134,11 +157,13 @@ def test_the_old_files_of_a_node_that_has_left_supply_only_the_keys_that_would_b
     ("where", "old", "new"),
     [
         ("merge:Merge._choose_former", "if any(", "if True or any("),
-        ("merge:Merge._choose_former", "if any(", "if False and any("),
         ("salvage:_has_finished_rejoin", "return survivor.has_finished_joining and", "return"),
     ],
-    ids=["never used", "always used", "every rejoin has finished"],
+    ids=["never used", "every rejoin has finished"],
 )
 def test_a_mutant_that_misuses_the_old_files_is_caught(departed, tmp_path, where, old, new):
     with planted(Mutant("old files", "V6", f"paxoskv.backup.{where}", old, new)), pytest.raises(AssertionError):
         test_the_old_files_of_a_node_that_has_left_supply_only_the_keys_that_would_be_lost(departed, tmp_path)
+
+
+test_mutant = rules.mutant_test()
