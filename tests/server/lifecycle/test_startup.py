@@ -59,7 +59,13 @@ def admit(joining, node):
     """Leave the files that a join with these arguments writes."""
     limits = {"key_bytes_max": 100, "value_bytes_max": 100}
     admission = SimpleNamespace(
-        node=node, cluster="c", is_protected=False, mode="paxos", cluster_map=ClusterMap.of([node]).encode(), **limits
+        cluster_id="id",
+        node=node,
+        cluster="c",
+        is_protected=False,
+        mode="paxos",
+        cluster_map=ClusterMap.of([node]).encode(),
+        **limits,
     )
     fill(joining.data, node, "unused")
     node_files.write(joining.data / node_files.SETTINGS, join._settings(joining, joining.joining_node(), admission))
