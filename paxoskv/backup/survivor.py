@@ -35,7 +35,7 @@ from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
 from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
-from paxoskv.storage.directory import datafile, integrity, lost_votes
+from paxoskv.storage.directory import damaged_files, datafile, integrity, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
@@ -84,6 +84,15 @@ class Survivor(ABC):
         """Higher for a node that knows a later state of the cluster."""
         self.recency_max: tuple[int, int] | None = None
         """In Raft mode, a bound on the `recency` that the node had without damage, if one is known."""
+        self.lacks_keys = False
+        """In Paxos mode, whether a move has finished before this node had copied the slots that it gained."""
+
+    @property
+    def has_finished_joining(self) -> bool:
+        """Whether the node has become a full member, and has copied all its keys."""
+        move = self.cluster_map.move
+        is_joining = self.storage.membership.joining or (move is not None and self.node in move.joining)
+        return not (is_joining or self.lacks_keys)
 
     def find_loss(self, other: "Survivor") -> str:
         """Return this node's proof that the other directory has lost votes, or "". The two may never have met."""
@@ -165,6 +174,7 @@ class PaxosSurvivor(Survivor):
         self.recency = (self.cluster_map.epoch, 0 if membership.joining else membership.file_epoch)
         self._stale_slots = engine.maps.stale_slots
         self._move_synced = engine.maps.latest.cursor is None
+        self.lacks_keys = engine.maps.lacks_keys
 
     def usable_slots(self, newest: Survivor, needs_spares: bool) -> set[int]:
         # Tombstones are collected without asking former replicas, whose records could bring deleted keys back.
@@ -244,10 +254,11 @@ def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> Damage:
     for name in _FILES:
         # Opening the copy decides whether a missing file matters.
         with contextlib.suppress(FileNotFoundError):
+            source = damaged_files.locate(directory, name)
             if not skips_damage:
-                shutil.copyfile(directory / name, copy / name)
-            elif bad := _copy_readable_blocks(directory / name, copy / name):
-                damage.problems.append(f"{directory / name} has unreadable blocks: {len(bad):,}, from byte {bad[0]:,}")
+                shutil.copyfile(source, copy / name)
+            elif bad := _copy_readable_blocks(source, copy / name):
+                damage.problems.append(f"{source} has unreadable blocks: {len(bad):,}, from byte {bad[0]:,}")
                 # Zeros in a database page break its B-tree or a checksum. In a log they can pass for its end.
                 damage.has_unnamed_records |= name not in (datafile.FILE, datafile.JOURNAL)
                 damage.has_lost_changes |= name == datafile.JOURNAL

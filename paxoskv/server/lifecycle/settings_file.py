@@ -10,6 +10,7 @@ from paxoskv.core.features import OLDEST_PEER_RELEASE
 from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.membership.cluster_state import stored_cluster_id
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.security.protection import REQUIRED, UNSTATED
@@ -26,7 +27,10 @@ class SettingsFile:
         self._directory = directory
         self._storage = storage
         self._settings = replace(
-            settings, oldest_peer_release=OLDEST_PEER_RELEASE, file_epoch=storage.membership.file_epoch
+            settings,
+            oldest_peer_release=OLDEST_PEER_RELEASE,
+            file_epoch=storage.membership.file_epoch,
+            cluster_id=stored_cluster_id(storage),
         )
         self._log = log
         self._writing = asyncio.Lock()
@@ -55,11 +59,16 @@ class SettingsFile:
             await self.record_departures(context, is_removed=False)
 
     async def record_departures(self, context: NodeContext, is_removed: bool) -> None:
-        """Record which nodes of cluster.toml have left, so that they are not started again, and the file epoch."""
+        """Record which nodes of cluster.toml have left, so that they are not started again, and who has joined."""
         current = context.cluster_map
         gone = [node for node in context.config.nodes if node <= current.last_id and node not in current.ids]
         departed = tuple([node for node in gone if is_removed or node != context.id])
-        settings = replace(self._settings, departed=departed, file_epoch=self._storage.membership.file_epoch)
+        listed = {str(node.client) for node in context.config.nodes.values()}
+        others = [member.client for member in current.members if member.id != context.id]
+        contacts = tuple([address for address in others if address and address not in listed])
+        file_epoch = self._storage.membership.file_epoch
+        settings = replace(self._settings, departed=departed, contacts=contacts, file_epoch=file_epoch)
+        settings = replace(settings, cluster_id=stored_cluster_id(self._storage))
         if settings != self._settings:
             self._settings = settings
             await self.save()

@@ -12,11 +12,11 @@ from collections.abc import Collection
 from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import PaxosKVError, PermissionDenied, Unavailable
+from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied, Unavailable
 from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import standby
 from paxoskv.server.membership.move_plan import Busy
-from paxoskv.wire.members import Candidate
+from paxoskv.wire.members import Candidate, JoinRequest
 
 _REFUSAL: Final = (
     'the node was not admitted by its certificate (for the reason, find "rejoin refused" in the members\' logs)'
@@ -27,6 +27,23 @@ _LOG_INTERVAL_S: Final = 10.0
 def predecessor(current: ClusterMap, candidate: Candidate) -> int:
     """Return the newest member at the candidate's peer address, or 0."""
     return max([member.id for member in current.members if member.peer == candidate.peer], default=0)
+
+
+def former_self(current: ClusterMap, request: JoinRequest) -> int:
+    """Return the member that a rejoin without an option replaces, or 0 for any other request. Raises BadRequest.
+
+    That member has both the candidate's address and one of its former ids (V6). The candidate answers at that address,
+    so a copy of the directory evicts no node that runs elsewhere, and an old directory does not displace its successor.
+    """
+    candidate = request.candidate
+    if not request.former_ids or any([member.disk == candidate.disk for member in current.members]):
+        return 0
+    if (node := predecessor(current, candidate)) in request.former_ids:
+        return node
+    own = request.former_ids[0]
+    if own in current.ids:
+        raise BadRequest(f"node {own} is not the member at {candidate.peer}, so this directory may be a copy")
+    raise BadRequest(f"node {own} has already been removed")
 
 
 def require_predecessor(current: ClusterMap, candidate: Candidate) -> int:
