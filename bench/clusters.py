@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import paxoskv.sync
 from paxoskv.client.nodes.dialing import open_connection
@@ -26,7 +26,6 @@ _CONNECT_S: Final = 60.0
 LONG_SAMPLE_S: Final = 5.0
 """A shorter sample that is empty is taken again, twice as long. On a busy machine, a single call can outlast it."""
 
-AnySystem = TypeVar("AnySystem", bound=System)
 RunScenario = Callable[[Scenario, Mode, Pace, Load], list[Measurement]]
 """Runs one trial with a workload, and returns its samples."""
 
@@ -69,7 +68,7 @@ def scenario_runner() -> Iterator[RunScenario]:
 
 
 @contextlib.contextmanager
-def running(system: AnySystem, nodes: int = 3, zones: int = 0) -> Iterator[AnySystem]:
+def running[AnySystem: System](system: AnySystem, nodes: int = 3, zones: int = 0) -> Iterator[AnySystem]:
     """Run a cluster in a temporary directory."""
     with tempfile.TemporaryDirectory() as folder:
         system.start(Layout(node_folders(Path(folder), nodes), zones=zones))

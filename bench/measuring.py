@@ -6,7 +6,7 @@ import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 from rich import box
@@ -21,10 +21,8 @@ BATCHES: Final = (1, 16, 64, 256, 1000)
 Figures = dict[str, dict[str, dict[str, float]]]
 """Results by row (the workload), column (often the batch size) and metric. A metric's name ends with its unit."""
 
-T = TypeVar("T")
 
-
-def interleave(measurements: Mapping[str, Callable[[], T]], rounds: int) -> dict[str, list[T]]:
+def interleave[T](measurements: Mapping[str, Callable[[], T]], rounds: int) -> dict[str, list[T]]:
     """Run each measurement once per round, so that changes in machine speed affect all of them alike."""
     found: dict[str, list[T]] = {name: [] for name in measurements}
     for _ in range(rounds):

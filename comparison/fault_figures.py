@@ -22,7 +22,7 @@ class FaultFigures(NamedTuple):
     """In the planned rounds. None without a leader."""
 
     @classmethod
-    def of(cls, results: Results, fault: Fault, system: str) -> "FaultFigures | None":
+    def of(cls, results: Results, fault: Fault, system: str) -> FaultFigures | None:
         """Returns None if nothing was measured."""
 
         def values(key: str) -> list[float]:

@@ -49,7 +49,7 @@ class Row(NamedTuple):
         """All systems on which the figure is measured."""
         return (*self.paxos, *self.raft, *self.etcd, *self.others)
 
-    def titled(self, title: str) -> "Row":
+    def titled(self, title: str) -> Row:
         """Return the same row under another title."""
         return self._replace(figure=self.figure._replace(title=title))
 

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from paxoskv.client.client import Client
     from paxoskv.testing.real import Pool, RealCluster
 
-_CLUSTERS: "Final[dict[pytest.Item, RealCluster]]" = {}
+_CLUSTERS: Final[dict[pytest.Item, RealCluster]] = {}
 
 
-def pytest_configure(config: "pytest.Config") -> None:
+def pytest_configure(config: pytest.Config) -> None:
     """Register the marker, and the client's fixture for pytest-asyncio if that plugin is active."""
     config.addinivalue_line("markers", "paxoskv(mode='paxos', nodes=3, api=False): the test's paxoskv cluster")
     if config.pluginmanager.hasplugin("asyncio") or config.pluginmanager.hasplugin("pytest_asyncio.plugin"):
@@ -27,7 +27,7 @@ def pytest_configure(config: "pytest.Config") -> None:
 
         class AsyncioFixtures:
             @fixture  # type: ignore[untyped-decorator]
-            async def _paxoskv_asyncio_client(self, paxoskv_cluster: "RealCluster") -> "AsyncIterator[Client]":
+            async def _paxoskv_asyncio_client(self, paxoskv_cluster: RealCluster) -> AsyncIterator[Client]:
                 async with paxoskv_cluster.connect() as kv:
                     yield kv
 
@@ -36,13 +36,13 @@ def pytest_configure(config: "pytest.Config") -> None:
 
 # Each plugin must run the fixture in the loop of its own tests, so they cannot share one.
 @pytest.fixture
-async def _paxoskv_anyio_client(paxoskv_cluster: "RealCluster") -> "AsyncIterator[Client]":
+async def _paxoskv_anyio_client(paxoskv_cluster: RealCluster) -> AsyncIterator[Client]:
     async with paxoskv_cluster.connect() as kv:
         yield kv
 
 
 @pytest.fixture(scope="session")
-def _paxoskv_pool() -> "Iterator[Pool]":
+def _paxoskv_pool() -> Iterator[Pool]:
     from paxoskv.testing.real import Pool
 
     pool = Pool()
@@ -51,7 +51,7 @@ def _paxoskv_pool() -> "Iterator[Pool]":
 
 
 @pytest.fixture
-def paxoskv_cluster(request: pytest.FixtureRequest, _paxoskv_pool: "Pool") -> "Iterator[RealCluster]":
+def paxoskv_cluster(request: pytest.FixtureRequest, _paxoskv_pool: Pool) -> Iterator[RealCluster]:
     """An empty and healthy `paxoskv.testing.RealCluster`, which `PAXOSKV_ENDPOINTS` names during the test."""
     from paxoskv.testing.cluster import as_default
 
@@ -65,14 +65,14 @@ def paxoskv_cluster(request: pytest.FixtureRequest, _paxoskv_pool: "Pool") -> "I
 
 
 @pytest.fixture
-def paxoskv_sync_client(paxoskv_cluster: "RealCluster") -> "Iterator[BlockingClient]":
+def paxoskv_sync_client(paxoskv_cluster: RealCluster) -> Iterator[BlockingClient]:
     """A blocking client that is connected to `paxoskv_cluster`."""
     with paxoskv_cluster.connect_sync() as kv:
         yield kv
 
 
 @pytest.fixture
-def paxoskv_client(request: pytest.FixtureRequest, paxoskv_cluster: "RealCluster") -> "Client":
+def paxoskv_client(request: pytest.FixtureRequest, paxoskv_cluster: RealCluster) -> Client:
     """An asyncio client that is connected to `paxoskv_cluster`. It needs pytest-asyncio or anyio's plugin."""
     plugin = "anyio" if "anyio_backend" in request.fixturenames else "asyncio"
     if plugin == "asyncio" and not request.node.get_closest_marker("asyncio"):
@@ -86,7 +86,7 @@ def paxoskv_client(request: pytest.FixtureRequest, paxoskv_cluster: "RealCluster
 
 
 @pytest.hookimpl(hookwrapper=True)  # `wrapper` needs pluggy 1.1.
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the logs of the nodes and gateways to the report of a failed test."""
     outcome = yield
     if outcome.excinfo:

@@ -168,7 +168,7 @@ def main():
     names = parser.parse_args().stages
     try:
         known = _current_stages()
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         parser.error("the release tests need git and a clone with its history")
     if unknown := set(names).difference(known):
         parser.error(f"unknown stage {min(unknown)}; choose from {', '.join(known)}")

@@ -47,7 +47,7 @@ def main() -> None:
                 merged.merge(control.recv())
             else:
                 lost += 1  # The node is paused.
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             lost += 1
     result = merged.to_json()
     if lost:

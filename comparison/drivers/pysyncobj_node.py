@@ -68,7 +68,7 @@ class Store(SyncObj):  # type: ignore[misc]
 class Client:
     """A closed-loop client with one operation in flight. Its callbacks run on PySyncObj's thread."""
 
-    def __init__(self, work: "Work", number: int) -> None:
+    def __init__(self, work: Work, number: int) -> None:
         self.work = work
         self.random = random.Random(number)
         self.sent = 0.0
@@ -229,7 +229,7 @@ def serve(store: Store, connection: Connection) -> None:
                 connection.send(None)
             else:
                 connection.send(Work(store, request[1]).run())
-    except (EOFError, OSError):
+    except EOFError, OSError:
         connection.close()
 
 

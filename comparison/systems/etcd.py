@@ -106,7 +106,7 @@ class Etcd(System):
         try:
             with _HTTP.open(f"{self._url(number, self._clients)}/health", timeout=2) as answer:
                 return b'"true"' in answer.read()
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return False
 
     def _call(self, number: int, path: str, body: dict[str, Any]) -> dict[str, Any]:
@@ -123,7 +123,7 @@ class Etcd(System):
         for number in self.numbers():
             try:
                 status = self._call(number, "status", {})
-            except (urllib.error.URLError, OSError):
+            except urllib.error.URLError, OSError:
                 continue
             members[status["header"]["member_id"]] = number
             leads = status.get("leader", leads)
@@ -139,7 +139,7 @@ class Etcd(System):
                 target = self._call(number, "status", {})["header"]["member_id"]
                 try:
                     self._call(leader, "transfer-leadership", {"targetID": target})
-                except (urllib.error.URLError, OSError):
+                except urllib.error.URLError, OSError:
                     time.sleep(0.2)
 
     def endpoints(self, numbers: Sequence[int]) -> str:
@@ -192,7 +192,7 @@ class TunedEtcd(KeepaliveEtcd):
     heartbeat_s: ClassVar[float] = Timing().heartbeat_s
 
     @classmethod
-    def with_election_timeout(cls, seconds: float) -> "type[TunedEtcd]":
+    def with_election_timeout(cls, seconds: float) -> type[TunedEtcd]:
         """Return a variant with this timeout. Its heartbeat is a tenth, as by default, but 10 ms at the least."""
         changes = {
             "name": f"etcd-{seconds * 1000:g}ms",

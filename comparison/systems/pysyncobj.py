@@ -79,7 +79,7 @@ class PySyncObj(System):
             with Client(("127.0.0.1", self._controls[number - 1])) as control:
                 control.send((request,))
                 return control.recv() if control.poll(1.0) else None
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return None
 
     def is_serving(self, number: int) -> bool:

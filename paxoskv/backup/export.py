@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -32,8 +31,6 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, NotReached
 from paxoskv.wire import backup as wire
-
-T = TypeVar("T")
 
 
 async def export(
@@ -136,7 +133,7 @@ async def _check_source(kv: Client) -> wire.Source:
         return wire.Source((), 0)
 
 
-async def _ask_nodes(source: wire.Source, question: Callable[[int], Awaitable[T]]) -> list[T]:
+async def _ask_nodes[T](source: wire.Source, question: Callable[[int], Awaitable[T]]) -> list[T]:
     """Return the answers of enough nodes to meet every quorum. Raises NotReached."""
     answers: dict[int, T] = {}
 

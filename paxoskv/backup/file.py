@@ -68,7 +68,7 @@ class Users(Struct, frozen=True):
     """Why there is no table, although the cluster had users or may have had."""
 
     @classmethod
-    def of(cls, table: UserTable) -> "Users":
+    def of(cls, table: UserTable) -> Users:
         """Include a table, without the ids of changes that concern only its cluster."""
         return cls(exist=True, table=msgspec.structs.replace(table, recent_changes=()))
 
@@ -201,7 +201,7 @@ class Reader:
                 return trailer
             self._stream.seek(size + self._hash.digest_size, os.SEEK_CUR)
 
-    def rewound(self) -> "Reader":
+    def rewound(self) -> Reader:
         """Return a reader that starts again at the first block. This one is then unusable."""
         return Reader(self._stream, self._name)
 
@@ -223,7 +223,7 @@ class Reader:
     def _decode(self, payload: bytes, payload_type: Any) -> Any:
         try:
             return msgspec.msgpack.decode(payload, type=payload_type)
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             raise self._damaged("malformed frame") from None
 
     def _read(self, size: int) -> bytes:

@@ -51,7 +51,7 @@ class ReadAhead:
         self._parts_max = _PARTS_MAX
         self._finding: asyncio.Task[None] | None = None
 
-    async def pages(self, poll: Callable[[], Awaitable[None]]) -> AsyncGenerator[Page, None]:
+    async def pages(self, poll: Callable[[], Awaitable[None]]) -> AsyncGenerator[Page]:
         """Yield all pages. `poll` is called before each part, and regularly while a part is slow to arrive."""
         self._parts.append(self._start(None, None))
         try:

@@ -106,7 +106,7 @@ def _is_redundant(partial: Path, new: Finished) -> bool:
     """Whether the file is an earlier backup of this cluster, and better in no respect. Any other may be needed."""
     try:
         old = file.read_ends(partial) if partial.is_file() and not partial.is_symlink() else None
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return False
     if old is None:
         return False

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.backup.transfers import transfer
@@ -14,8 +14,6 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, PaxosKVError
 from paxoskv.wire import backup as wire
-
-T = TypeVar("T")
 
 # A backup goes on without a member that is down, so it does not wait long to find that out.
 _CONTACT_S_MAX: Final = 3.0
@@ -147,7 +145,7 @@ async def run_all(steps: Iterable[Awaitable[None]]) -> None:
         await _cancel(tasks)
 
 
-async def _cancel(tasks: Sequence["asyncio.Future[T]"]) -> None:
+async def _cancel[T](tasks: Sequence[asyncio.Future[T]]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
@@ -157,7 +155,7 @@ async def _read_map(kv: Client) -> ClusterMap:
     return ClusterMap.decode(await with_retries(partial(call, kv, "map", None, bytes)))
 
 
-async def _from_member(node: int, calling: Awaitable[T]) -> T:
+async def _from_member[T](node: int, calling: Awaitable[T]) -> T:
     try:
         return await calling
     except TRANSIENT as error:

@@ -2,12 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.client.window import until_admitted
 from paxoskv.core import errors
-
-T = TypeVar("T")
 
 TRANSIENT: Final = (
     errors.NotReached,
@@ -21,7 +19,7 @@ _PAUSES_S: Final = (0.2, 1.0)
 _REFUSED_S_MAX: Final = 15.0
 
 
-async def with_retries(step: Callable[[], Awaitable[T]], last: Callable[[], Awaitable[T]] | None = None) -> T:
+async def with_retries[T](step: Callable[[], Awaitable[T]], last: Callable[[], Awaitable[T]] | None = None) -> T:
     """Run `step`, and repeat it a few times after transient errors. `last` replaces it in the last attempt."""
     for pause_s in _PAUSES_S:
         try:

@@ -94,7 +94,7 @@ class Survivor(ABC):
         is_joining = self.storage.membership.joining or (move is not None and self.node in move.joining)
         return not (is_joining or self.lacks_keys)
 
-    def find_loss(self, other: "Survivor") -> str:
+    def find_loss(self, other: Survivor) -> str:
         """Return this node's proof that the other directory has lost votes, or "". The two may never have met."""
         seen = evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)
         if seen is None:
@@ -102,7 +102,7 @@ class Survivor(ABC):
         # Opening the copy was a start.
         return evidence.find_loss_offline(other.storage.metadata, other.storage.incarnation, other._commits(), seen)
 
-    def has_followed(self, other: "Survivor", witness: "Survivor") -> bool:
+    def has_followed(self, other: Survivor, witness: Survivor) -> bool:
         """Whether this node may have voted with a process of `other` that the witness would have refused."""
         met, seen = [
             evidence.load_sightings(each.storage.metadata, each.storage.peers).get(other.node)
@@ -121,7 +121,7 @@ class Survivor(ABC):
         """Replay the journal, and update `cluster_map` and `recency`."""
 
     @abstractmethod
-    def usable_slots(self, newest: "Survivor", needs_spares: bool) -> set[int]:
+    def usable_slots(self, newest: Survivor, needs_spares: bool) -> set[int]:
         """Return the slots whose records may go into the backup, given the survivor with the highest `recency`.
 
         `needs_spares` means that some directory is damaged.

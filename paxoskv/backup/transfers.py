@@ -7,20 +7,18 @@ would send it again while it is still arriving, and a generous one would wait as
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.backup.retrying import with_retries
 from paxoskv.client.client import Client
 from paxoskv.core.errors import Unavailable
-
-T = TypeVar("T")
 
 _CHECK_S_MAX: Final = 0.5
 # Nodes keep an abandoned scan until its deadline, so even a transfer has one.
 _TRANSFER_S_MAX: Final = 600.0
 
 
-async def transfer(kv: Client, step: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
+async def transfer[T](kv: Client, step: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
     """Run `step(deadline in seconds)`. Raises Unavailable after `timeout_s` in which no data was being transferred."""
     try:
         async with asyncio.timeout(None) as limit:
@@ -33,7 +31,7 @@ async def transfer(kv: Client, step: Callable[[float], Awaitable[T]], timeout_s:
         raise Unavailable(f"no answer within {timeout_s:g} s") from None
 
 
-async def transfer_with_retries(kv: Client, step: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
+async def transfer_with_retries[T](kv: Client, step: Callable[[float], Awaitable[T]], timeout_s: float) -> T:
     """Repeat a `transfer` after transient errors.
 
     The last attempt runs into its own deadline, because only then does the client say which node failed and why.

@@ -19,13 +19,13 @@ class AssertConsistent(Protocol):
 
     def __call__(
         self,
-        history: "TransactionHistory | TransactionRecorder",
+        history: TransactionHistory | TransactionRecorder,
         *,
         consistency: str = ...,
         overdrafts: bool | None = ...,
         budget: int = ...,
         timeout: float | None = ...,
-    ) -> "TransactionResult":
+    ) -> TransactionResult:
         """Check the transactions, and fail the test on an anomaly or without a verdict.
 
         Args:
@@ -43,9 +43,7 @@ class AssertConsistent(Protocol):
 class AssertLinearizable(Protocol):
     """The type of the `assert_linearizable` fixture."""
 
-    def __call__(
-        self, history: "Checkable", *, budget: int = ..., timeout: float | None = ..., jobs: int = ...
-    ) -> None:
+    def __call__(self, history: Checkable, *, budget: int = ..., timeout: float | None = ..., jobs: int = ...) -> None:
         """Check the history, and fail the test on a violation or without a verdict.
 
         Args:
@@ -57,7 +55,7 @@ class AssertLinearizable(Protocol):
 
 
 @pytest.fixture(name="history")
-def history_fixture() -> "Recorder":
+def history_fixture() -> Recorder:
     """A new `Recorder`, for the calls of one test to a key-value store.
 
     Record each call in a block: `with history.call(client=1, kind="put", key="k", value="v") as call: ...`.
@@ -68,7 +66,7 @@ def history_fixture() -> "Recorder":
 
 
 @pytest.fixture(name="model_history")
-def model_history_fixture() -> "type[ModelRecorder]":
+def model_history_fixture() -> type[ModelRecorder]:
     """The class `ModelRecorder`, for the calls to an object that a `Model` describes.
 
     Call it with an instance of the model: `history = model_history(MyModel())`.
@@ -87,7 +85,7 @@ def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
     """
     from paxoskv.check import BUDGET, NotLinearizable, assert_linearizable
 
-    def check(history: "Checkable", *, budget: int = BUDGET, timeout: float | None = None, jobs: int = 1) -> None:
+    def check(history: Checkable, *, budget: int = BUDGET, timeout: float | None = None, jobs: int = 1) -> None:
         __tracebackhide__ = True
         message = ""
         try:
@@ -102,7 +100,7 @@ def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
 
 
 @pytest.fixture(name="transaction_history")
-def transaction_history_fixture() -> "type[TransactionRecorder]":
+def transaction_history_fixture() -> type[TransactionRecorder]:
     """The class `TransactionRecorder`, for the transactions on a database.
 
     Call it with the name of the workload: `history = transaction_history("list-append")`.
@@ -121,7 +119,7 @@ def assert_consistent_fixture(tmp_path: Path) -> AssertConsistent:
     """
     from paxoskv.check import NotConsistent, assert_consistent
 
-    def check(history: "TransactionHistory | TransactionRecorder", **options: Any) -> "TransactionResult":
+    def check(history: TransactionHistory | TransactionRecorder, **options: Any) -> TransactionResult:
         __tracebackhide__ = True
         try:
             return assert_consistent(history, tmp_path, **options)

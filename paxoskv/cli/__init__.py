@@ -14,7 +14,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
@@ -27,7 +27,6 @@ from paxoskv.core.units import DURATION_EXAMPLES, parse_duration
 if TYPE_CHECKING:
     from rich.console import Console
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 # Exit codes; 0 is success.
 ABSENT_OR_CONFLICT = 1
@@ -206,7 +205,7 @@ class _Group(click.Group):
             if as_json and not isinstance(error, BrokenPipeError):
                 _print_error("io", f"something could not be read or written: {error.strerror or error}", False)
             raise
-        except (click.ClickException, click.Abort, click.exceptions.Exit):
+        except click.ClickException, click.Abort, click.exceptions.Exit:
             raise
         except Exception:
             # Python would exit with 1, which scripts read as an absent key.
@@ -226,7 +225,7 @@ def _print_error(code: str, message: str, definite: bool = True) -> None:
     say(json.dumps({"error": code, "definite": definite, "message": message}))
 
 
-def json_option(help_text: str) -> Callable[[F], F]:
+def json_option[F: Callable[..., Any]](help_text: str) -> Callable[[F], F]:
     """Add --json, which also decides how errors are reported."""
     return click.option("--json", "as_json", is_flag=True, envvar=_JSON_VARIABLE, help=help_text)
 
@@ -250,7 +249,7 @@ def check_writable(context: click.Context, parameter: click.Parameter, path: Pat
     return path
 
 
-def make_console(*, stderr: bool = False) -> "Console":
+def make_console(*, stderr: bool = False) -> Console:
     """Create a rich console that propagates BrokenPipeError instead of exiting with 1."""
     from rich.console import Console
 

@@ -4,9 +4,7 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Coroutine, Iterator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 @contextlib.contextmanager
@@ -43,7 +41,7 @@ def terminate_on_hangup() -> Iterator[None]:
         signal.signal(signal.SIGHUP, before)
 
 
-def run_until_sigterm(main: Coroutine[Any, Any, T]) -> T:
+def run_until_sigterm[T](main: Coroutine[Any, Any, T]) -> T:
     """Like asyncio.run, but SIGTERM cancels the main task. A second SIGTERM interrupts immediately.
 
     Cancellation lets tasks clean up, which a KeyboardInterrupt inside the event loop does not.

@@ -94,6 +94,8 @@ def _is_misspelling(typed: str, name: str) -> bool:
         return False
     if len(typed) >= _ABBREVIATION_MIN and (name.startswith(typed) or name.endswith(f"-{typed}")):
         return True
-    if len(typed) == len(name) and (sum(map(str.__ne__, typed, name)) == 1 or sorted(typed) == sorted(name)):
+    if len(typed) == len(name) and (
+        sum(map(str.__ne__, typed, name, strict=False)) == 1 or sorted(typed) == sorted(name)
+    ):
         return True
     return SequenceMatcher(None, typed, name).ratio() >= _SIMILARITY_MIN

@@ -7,9 +7,7 @@ therefore runs in a task of the client, and the caller only waits for that task.
 import asyncio
 import contextlib
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 CLOSE_S: Final = 0.5
 """How long closing the client waits for clean-up tasks."""
@@ -24,14 +22,14 @@ class Background:
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._cleanups: dict[asyncio.Task[Any], None] = {}
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run open-ended work. Closing the client cancels it at once, even before its first step."""
         task = _spawn(work, self._tasks)
         if self.is_closing:
             task.cancel()
         return task
 
-    def finish(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def finish[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a write or its clean-up. Closing the client waits up to `CLOSE_S` for it, and then cancels it."""
         return _spawn(work, self._cleanups)
 
@@ -58,7 +56,7 @@ async def _wait_until_empty(*groups: dict[asyncio.Task[Any], None]) -> None:
                 await asyncio.wait(pending)
 
 
-def _spawn(work: Coroutine[Any, Any, T], tasks: dict[asyncio.Task[Any], None]) -> asyncio.Task[T]:
+def _spawn[T](work: Coroutine[Any, Any, T], tasks: dict[asyncio.Task[Any], None]) -> asyncio.Task[T]:
     task = asyncio.create_task(work)
     tasks[task] = None
     task.add_done_callback(tasks.pop)

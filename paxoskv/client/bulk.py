@@ -3,14 +3,11 @@
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from paxoskv.client.arguments import Data, Value, value_of
 from paxoskv.client.window import Job, Window, Windows
 from paxoskv.core.errors import BadRequest, PaxosKVError
-
-ItemT = TypeVar("ItemT")
-ResultT = TypeVar("ResultT")
 
 Pairs = Mapping[Any, Value] | Iterable[tuple[Data, Value]]
 
@@ -47,7 +44,7 @@ def size_of(item: object) -> int:
     return size
 
 
-async def run_each(
+async def run_each[ItemT, ResultT](
     items: Iterable[ItemT],
     run: Callable[[ItemT], Awaitable[ResultT]],
     opening: contextlib.AbstractAsyncContextManager[Window] | None = None,

@@ -51,7 +51,7 @@ class Report:
         """Set by whoever starts the request."""
         self._hook, self._operation, self._key = hook, operation, key
 
-    def __enter__(self) -> "Report":
+    def __enter__(self) -> Report:
         if self._hook is not None:
             self._machine = current_machine()
             self._began = self._machine.monotonic()

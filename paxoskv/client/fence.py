@@ -23,13 +23,13 @@ class Tenure(Protocol):
 class Holder(Protocol):
     """A lock, semaphore or election of either client."""
 
-    def _fence(self) -> "Fence": ...
+    def _fence(self) -> Fence: ...
 
 
 class KeysHolder(Protocol):
     """A lease of either client."""
 
-    def _fence_key(self, key: bytes) -> "Fence": ...
+    def _fence_key(self, key: bytes) -> Fence: ...
 
 
 class Fence:

@@ -1,11 +1,8 @@
 """Tells an application about mistakes that would otherwise be silent or obscure."""
 
 import logging
-import sys
 import warnings
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
-
-ResultT = TypeVar("ResultT", bound=type[tuple[Any, ...]])
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 _VALUE_TYPES: Final = (str, bytes, int)
 _log: Final = logging.getLogger("paxoskv")
@@ -21,7 +18,7 @@ def log_mistake(message: str, error: BaseException | None = None) -> None:
         logging.lastResort.handle(_log.makeRecord(_log.name, logging.WARNING, "", 0, "paxoskv: %s", (message,), info))
 
 
-def warns_if_compared_with_value(result: ResultT) -> ResultT:
+def warns_if_compared_with_value[ResultT: type[tuple[Any, ...]]](result: ResultT) -> ResultT:
     """Make a named tuple warn if it is compared with a value, in place of its first field. The outcome is the same.
 
     This is a decorator because mypy reports such a comparison only if it sees no `__eq__` in the class.
@@ -72,10 +69,7 @@ class AsyncOnly:
     """
 
     if not TYPE_CHECKING:  # Type checkers should still reject the `with`.
-        if sys.version_info >= (3, 14):
-            __exit__ = _MissingMethod()
-        else:
-            __enter__ = _MissingMethod()
+        __exit__ = _MissingMethod()
 
     def __dir__(self) -> list[str]:
         """List only attributes that can be read."""

@@ -1,10 +1,8 @@
 """Result types of the client API."""
 
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxoskv.client.mistakes import warns_if_compared_with_value
-
-Value_co = TypeVar("Value_co", bound=bytes | None, covariant=True)
 
 
 @warns_if_compared_with_value
@@ -28,7 +26,7 @@ class Entry(NamedTuple):
         return self.value is not None
 
 
-class Found(NamedTuple, Generic[Value_co]):
+class Found[Value_co: bytes | None](NamedTuple):
     """One result of `Client.scan()`.
 
     Attributes:

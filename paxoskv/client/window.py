@@ -21,15 +21,13 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxoskv.client.direct_writes import helper_context
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.store import is_transient
 from paxoskv.core.errors import Overloaded, PaxosKVError
 from paxoskv.wire.net.machine import current_machine
-
-T = TypeVar("T")
 
 Job = tuple[Callable[[], Awaitable[Any]], int, Callable[[Any], object]]
 """A call, the bytes that it is known to move, and the function that gets its result or its final PaxosKVError."""
@@ -56,7 +54,7 @@ _REMEMBERED_S: Final = 2.0
 _REMEMBERED_MAX: Final = 64
 
 
-async def until_admitted(call: Callable[[], Awaitable[T]], patience_s: float) -> T:
+async def until_admitted[T](call: Callable[[], Awaitable[T]], patience_s: float) -> T:
     """Run one step of a long operation, and repeat it for up to `patience_s` while it is refused as `Overloaded`."""
     now, pause_s = asyncio.get_running_loop().time, _PAUSE_S_MIN
     deadline = now() + patience_s
@@ -106,7 +104,7 @@ class Windows:
         timeout_s: float,
         reply_size: Callable[[Any], int] | None = None,
         is_stopping: Callable[[], bool] = lambda: False,
-    ) -> AsyncIterator["Window"]:
+    ) -> AsyncIterator[Window]:
         """Yield a window, and then wait for its calls. An exception in the block or in a call cancels the others.
 
         `timeout_s` is that of each call. `reply_size` measures the result of a read whose size is unknown beforehand.
@@ -236,7 +234,7 @@ class Window:
             job = self._take_job()
             self._admit_waiting()
 
-    async def _run(
+    async def _run[T](
         self, call: Callable[[], Awaitable[T]], size: int, on_end: Callable[[T | PaxosKVError], object]
     ) -> None:
         """Run a call that has a place, as often as needed. Cancellation ends the whole window, so it frees nothing."""

@@ -25,7 +25,7 @@ class Address(NamedTuple):
             return self.host.lower() == "localhost"
 
     @classmethod
-    def parse(cls, text: str) -> "Address":
+    def parse(cls, text: str) -> Address:
         """Parse `host:port` or `[ipv6]:port`, optionally as a tcp:// or redis:// URL. Raises ValueError."""
         host, _, port = _strip_url(text.strip()).rpartition(":")
         bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host

@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from paxoskv.core import errors
 from paxoskv.core.engine import Effects
@@ -13,10 +13,8 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, ScanOperation, size_of_items
 from paxoskv.core.scan_budget import ScanBudget
 
-MessageT = TypeVar("MessageT")
 
-
-class EngineContext(Generic[MessageT]):
+class EngineContext[MessageT]:
     """The context that both engines need. Each engine extends it."""
 
     def __init__(self, node: int, rng: random.Random, capacity: Capacity, quorum: int) -> None:

@@ -5,7 +5,7 @@ whole contract. Each part of a driver depends only on `Consensus`, `Persistence`
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES
@@ -20,9 +20,6 @@ if TYPE_CHECKING:
 
 MODE_NAMES: Final = ("paxos", "raft")
 """Engine names as used in files, on the wire and in commands."""
-
-MessageT = TypeVar("MessageT")
-EntryT = TypeVar("EntryT", contravariant=True)
 
 
 class Scan(NamedTuple):
@@ -64,7 +61,7 @@ class EngineHealth(NamedTuple):
     """The tombstones that the sweep has last found. None if this node does not sweep, like a Raft follower."""
 
 
-class Effects(Generic[MessageT]):
+class Effects[MessageT]:
     """The I/O that the driver must perform after an iteration. Each list is in order."""
 
     __slots__ = ("answers", "events", "guarded", "hints", "journal", "loads", "scans", "sends", "sequence")
@@ -88,7 +85,7 @@ class Effects(Generic[MessageT]):
         self.events: tuple[Event, ...] = ()
 
 
-class Consensus(Protocol[MessageT]):
+class Consensus[MessageT](Protocol):
     """The inputs of an iteration, and its end."""
 
     def submit(self, operations: Sequence[Operation], now: float) -> None:
@@ -98,7 +95,7 @@ class Consensus(Protocol[MessageT]):
         arrive at any time. A key with a guard gives the results of `core.guard`.
         """
 
-    def scan(self, operation: "ScanOperation", now: float) -> None:
+    def scan(self, operation: ScanOperation, now: float) -> None:
         """Submit a client scan. It is answered exactly once, like any operation."""
 
     def follow(self, interest: Interest, is_watched: bool, now: float) -> None:
@@ -139,7 +136,7 @@ class Consensus(Protocol[MessageT]):
         """Record that part of a large frame has arrived from a peer, which is therefore alive."""
 
 
-class Persistence(Protocol[EntryT]):
+class Persistence[EntryT](Protocol):
     """Journal replay, reads from storage, and checkpoints."""
 
     def recover(self, journal: Sequence[EntryT]) -> list[bytes]:
@@ -168,11 +165,11 @@ class Persistence(Protocol[EntryT]):
         """Deliver the records of a range request. `after` is the last key examined, or None at the end."""
 
     @property
-    def cache(self) -> "RecordCache[Any]":
+    def cache(self) -> RecordCache[Any]:
         """The record cache. The driver may read its figures, and change `cache_bytes`."""
 
     @property
-    def key_filter(self) -> "StoredKeys":
+    def key_filter(self) -> StoredKeys:
         """The filter of stored keys. The driver may restore it before `recover`, and lists the keys when it wants them:
         at startup, or after `begin_checkpoint`.
 
@@ -259,7 +256,7 @@ class Administration(Protocol):
         """Return JSON-compatible counters and gauges. `cached_keys` includes `cached_system_keys`."""
 
 
-class Engine(Consensus[MessageT], Persistence[MessageT], Administration, Protocol[MessageT]):
+class Engine[MessageT](Consensus[MessageT], Persistence[MessageT], Administration, Protocol):
     """A deterministic replica that uses no clock, global randomness, socket, file or thread.
 
     The driver must:

@@ -136,7 +136,7 @@ def try_decode(argument: object) -> GuardOperation | None:
             check_decision(request.decision)
         elif type(request) is Acquire and request.reports_used_ids and {*map(len, request.ids)} - _COPY_SIZES:
             return None
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return request
 

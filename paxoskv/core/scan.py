@@ -117,7 +117,7 @@ class ScanOperation(Operation):
         self.reads_floors = False
 
     @staticmethod
-    def of_floors() -> "ScanOperation":
+    def of_floors() -> ScanOperation:
         """Return a request for a bound on the versions of collected tombstones, from a quorum of every replica set."""
         operation = ScanOperation(b"", after(b""), keys_only=True, limit=1)  # No key is in this range.
         operation.reads_floors = True
@@ -219,7 +219,7 @@ class ScannableCache(Protocol):
     """Number of checkpoints begun."""
 
     @property
-    def resident(self) -> "RecordTable[Any]":
+    def resident(self) -> RecordTable[Any]:
         """The resident keys, which include all unsaved keys."""
 
     @property

@@ -29,7 +29,7 @@ def try_decode(encoded: bytes) -> Stamp | None:
     """Decode an untrusted stamp, or return None if it is malformed."""
     try:
         return _DECODER.decode(encoded)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
 
 

@@ -71,7 +71,7 @@ class AccessControl:
         """Whether anonymous clients are refused."""
         return self.has_users and not (self.table and self.table.allows_anonymous)
 
-    def open_session(self, address: str) -> "Session":
+    def open_session(self, address: str) -> Session:
         """Create an anonymous session for a client at this IP address."""
         session = Session(self, address)
         self._sessions.add(session)

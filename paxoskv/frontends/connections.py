@@ -14,7 +14,7 @@ _EXCESS_MAX: Final = 32
 class HttpConnection(Protocol):
     """A connection of the HTTP API."""
 
-    def leave(self) -> "asyncio.Future[None]":
+    def leave(self) -> asyncio.Future[None]:
         """Answer the request that has begun, and disconnect. The future resolves when that is done."""
 
     def abort(self) -> None:

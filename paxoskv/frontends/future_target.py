@@ -10,7 +10,7 @@ from paxoskv.frontends.refusals import error_of
 class FutureTarget:
     """A reply target whose tokens are futures."""
 
-    def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:
+    def completed(self, future: asyncio.Future[Result], result: Result) -> bool:
         """Resolve the future, even if the status is an error. Its waiter calls `raise_if_error`."""
         if not future.cancelled():
             future.set_result(result)

@@ -74,7 +74,7 @@ def _take_stamp(then: Then, get: Operation, result: Result) -> None:
 class _FirstAttemptWaiter(Struct, eq=False):
     """Takes the outcome of a first attempt, so that most operations need neither a task nor a future."""
 
-    relay: "Relay"
+    relay: Relay
     operation: Operation
     then: Then
 

@@ -118,5 +118,5 @@ def _read_resident(path: Path) -> Resident | None:
     try:
         saved = node_files.read(path / node_files.SETTINGS, SavedSettings)
         return Resident(path, saved, saved.parse_copy()) if saved else None
-    except (StorageError, ConfigurationError):
+    except StorageError, ConfigurationError:
         return None  # If the file lists the node, its own start reports this.

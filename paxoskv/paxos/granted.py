@@ -4,13 +4,10 @@ Refused steps are named by their index in the batch. Each function builds a new 
 """
 
 from collections.abc import Collection
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from paxoskv.paxos.messages import Proposals, Shortened
-
-_Item = TypeVar("_Item")
 
 
 def without_prepares(request: Proposals, refused: Collection[int]) -> Proposals:
@@ -46,5 +43,5 @@ def without_short_accepts(entry: Shortened, refused: Collection[int]) -> Shorten
     return Shortened(request, bases, checksums, entry.omitted_bytes, entry.epoch)
 
 
-def _others(column: tuple[_Item, ...], refused: Collection[int]) -> tuple[_Item, ...]:
+def _others[Item](column: tuple[Item, ...], refused: Collection[int]) -> tuple[Item, ...]:
     return tuple([item for index, item in enumerate(column) if index not in refused]) if refused else column

@@ -84,9 +84,7 @@ one proposal (A3). The acceptor rebuilds the whole register before it applies an
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final, NamedTuple
 
 NodeId = int
 
@@ -297,7 +295,7 @@ def covers(later: Register, earlier: Register) -> bool:
     return all(has_applied(later, origin, applied.number) for origin, applied in earlier.lineage.items())
 
 
-Exchange = Generator[Request, Mapping[NodeId, Reply], T]
+type Exchange[T] = Generator[Request, Mapping[NodeId, Reply], T]
 """An operation in progress. It yields a request for all replicas, and is resumed with the replies to that very request
 (B9). The caller decides how long to wait for them: any subset is safe, including none."""
 
@@ -469,7 +467,7 @@ class Drop:
     tombstone: Floors
 
 
-def collect(tombstone: Vote, replicas: Collection[NodeId]) -> Generator[Confirm | Drop, Collection[NodeId], None]:
+def collect(tombstone: Vote, replicas: Collection[NodeId]) -> Generator[Confirm | Drop, Collection[NodeId]]:
     """Have the replicas drop a tombstone. Like an `Exchange`, but resumed with the nodes that have agreed.
 
     A replica that confirms has no older vote, and will never cast one. Once all have, phase 1 can find only the

@@ -56,7 +56,7 @@ class Configuration:
             and proposal.version_floor <= VERSION_FLOOR_MAX
         )
 
-    def successor(self, cluster_map: ClusterMap, index: int, is_joint: bool = False) -> "Configuration":
+    def successor(self, cluster_map: ClusterMap, index: int, is_joint: bool = False) -> Configuration:
         """Return the next configuration, to be appended at `index`."""
         offsets = self.offsets
         if cluster_map.version_floor > self.version_before(index + 1):

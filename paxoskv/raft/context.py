@@ -40,7 +40,7 @@ class Timing:
     """Maximum relative difference between clock rates. Used only for leases (6.4.1)."""
 
     @classmethod
-    def for_election_timeout(cls, election_s: float) -> "Timing":
+    def for_election_timeout(cls, election_s: float) -> Timing:
         """Shorten the heartbeat with the timeout. It is never lengthened, because every other timer is checked then."""
         default = cls()
         return cls(min(default.heartbeat_s, default.heartbeat_s * election_s / default.election_s), election_s)

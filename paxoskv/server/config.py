@@ -162,12 +162,12 @@ class Options:
     """`paxoskv host` would not find the data directory without a usable cluster.toml."""
     host_memory_bytes: int = 0
     """With `--cache-bytes auto`: the memory of this host or its control group, which its nodes share."""
-    script_worker: "Worker | None" = None
+    script_worker: Worker | None = None
     """Evaluates Redis scripts and transactions in place of a child process. The simulator sets it."""
     protection: str = REQUIRED
     """Whether the node may be open to the network. `lifecycle.run` takes it from the data directory."""
 
-    def with_entry(self, node: NodeConfig) -> "Options":
+    def with_entry(self, node: NodeConfig) -> Options:
         """Fill in the options that were not given from the node's entry in cluster.toml."""
         cache_bytes = self.cache_bytes if self.is_cache_given else node.cache_bytes or self.cache_bytes
         http, api = self.listen_http or node.listen_http, self.listen_api or node.listen_api

@@ -5,7 +5,7 @@ import re
 import reprlib
 import tomllib
 import unicodedata
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
@@ -16,8 +16,6 @@ from paxoskv.wire.members import Zone
 
 NODE_MAX = 255
 EPOCH_MAX = 2**63 - 1
-
-Table = TypeVar("Table", bound=Struct)
 
 
 class FileTable(Struct, forbid_unknown_fields=True):
@@ -89,7 +87,7 @@ _PASTED = {
 _STRING_OR_COMMENT = re.compile(r""""[^"]*"|'[^']*'|#.*""")
 
 
-def convert_table(table: dict[str, Any], schema: type[Table], where: str) -> Table:
+def convert_table[Table: Struct](table: dict[str, Any], schema: type[Table], where: str) -> Table:
     """Validate a table. `where` names it in errors."""
     try:
         return msgspec.convert(table, schema)

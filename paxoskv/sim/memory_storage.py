@@ -160,7 +160,7 @@ class MemoryStorage:
     """
 
     @classmethod
-    async def open(cls, disk: MemoryDisk, identity: Identity, *, auto_commit: bool = True) -> "MemoryStorage":
+    async def open(cls, disk: MemoryDisk, identity: Identity, *, auto_commit: bool = True) -> MemoryStorage:
         """Open the disk. Raises StorageError if it belongs to another node or is in use."""
         if disk.user is not None:
             raise StorageError("the disk in memory is in use. Close its storage, or crash the disk.")

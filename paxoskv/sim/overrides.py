@@ -7,9 +7,7 @@ false violations.
 import math
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
-
-FaultT = TypeVar("FaultT")
+from typing import Any, Final, NamedTuple
 
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 
@@ -58,7 +56,7 @@ def parse(override: str, parameters: Mapping[str, Parameter]) -> tuple[str, Any]
     return name, number
 
 
-def keep_faults(faults: tuple[FaultT, ...], numbers: str, seed: int) -> tuple[FaultT, ...]:
+def keep_faults[FaultT](faults: tuple[FaultT, ...], numbers: str, seed: int) -> tuple[FaultT, ...]:
     """Return the faults with these comma-separated numbers. Raises ValueError."""
     drawn = range(len(faults))
     try:

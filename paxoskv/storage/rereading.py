@@ -7,7 +7,6 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import errors
@@ -17,10 +16,8 @@ from paxoskv.storage.database.schema import PAGE_BYTES
 PAUSES_S = (0.02, 0.5)
 """The waits before the second and the third attempt."""
 
-T = TypeVar("T")
 
-
-async def confirm(
+async def confirm[T](
     path: Path, connections: Sequence[Connection], attempt: Callable[[], Awaitable[T]], repeats_errors: bool = True
 ) -> T:
     """Run `attempt`, which reads `path` through `connections`. Repeat it with empty caches if the read goes wrong.

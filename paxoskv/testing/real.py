@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxoskv.client.blocking.client import BlockingClient
 from paxoskv.client.blocking.client import connect as connect_blocking
@@ -23,8 +23,6 @@ from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.child import Child
 from paxoskv.tools.local.gateway import LocalGateway
 from paxoskv.wire import users
-
-T = TypeVar("T")
 
 _PORT_ATTEMPTS: Final = 3
 _READY_S_MAX: Final = 60.0
@@ -137,7 +135,7 @@ class RealCluster(Cluster):
         tails = {name: log.splitlines()[-_LOG_LINES:] for name, log in logs.items()}
         return "\n".join([line for name, tail in tails.items() if tail for line in (f"Log of {name}:", *tail)])
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
         try:
             return future.result()

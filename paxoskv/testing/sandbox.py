@@ -104,7 +104,7 @@ class ApplicationLoop(WatchingLoop):
         site, self._call_site = tuple(self._call_site), []
         return site
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         """Record the call site. A client creates a call's future on the caller's stack, but sends the request later."""
         frame, site = sys._getframe(1), []
         if frame.f_globals.get("__name__", "").startswith("paxoskv.client."):

@@ -29,7 +29,7 @@ class WatchedFuture(asyncio.Future[Any]):
     asyncio's `_log_traceback` is true for as long as a future has an exception that nobody has retrieved.
     """
 
-    _carriers: "list[WatchedFuture] | None" = None
+    _carriers: list[WatchedFuture] | None = None
     """An application's task and the futures to which its exception was passed on. They all share this list."""
     _is_gathered = False
     _was_cancelled_too_late = False
@@ -103,7 +103,7 @@ class WatchingLoop(ProcessLoop):
         self._built_tasks: dict[asyncio.Task[Any], None] = {}
         """The tasks that were built with their class instead of `create_task`."""
 
-    def create_task(self, coroutine: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = super().create_task(coroutine, **options)
         self._built_tasks.pop(task, None)
         return task

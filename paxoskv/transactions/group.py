@@ -205,7 +205,7 @@ class GroupCommit:
         assert not attempt.marked or attempt.marked.issuperset(draft.writes), "(X29)"
         return Outcome(OK, b"", draft.writes, draft.receipts)
 
-    def _include(self, member: Member, outcome: Outcome, draft: "_Draft") -> None:
+    def _include(self, member: Member, outcome: Outcome, draft: _Draft) -> None:
         """Make a member the next in the group's serial order. Others may have been included during its evaluation."""
         if draft.has_written_any(member.transaction.checks):  # X31
             _CHECKS_WRITTEN_KEY.hit()

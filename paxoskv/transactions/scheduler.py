@@ -7,14 +7,13 @@ condition. Nothing is ever cancelled: a routine ends by itself, or is lost with 
 import heapq
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.core.guard import without_value
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 
-T = TypeVar("T")
-Routine = Generator[float, None, T]
+type Routine[T] = Generator[float, None, T]
 
 NEVER: Final = float("inf")
 _STALE_TIMERS_MAX: Final = 4096

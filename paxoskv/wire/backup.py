@@ -181,7 +181,7 @@ class RestoreProgress(Struct, frozen=True):
     run: RunId = b""
     abandoned: bool = False
 
-    def abandon(self) -> "RestoreProgress":
+    def abandon(self) -> RestoreProgress:
         """Return the record that ends this restore.
 
         Older nodes ignore `abandoned`. The digest matches no file, so they refuse the remaining blocks too.

@@ -4,7 +4,7 @@ A handshake message is an array of fields. A later release may append fields and
 ignores both. Each side offers a range of protocol versions, and a connection uses the highest version in both ranges.
 """
 
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
@@ -21,16 +21,13 @@ class Extensible(Struct, array_like=True, frozen=True):
     """A message whose unknown trailing fields are ignored. New fields need a default, and cannot contain maps."""
 
 
-MessageT = TypeVar("MessageT", bound=Struct)
-
-
 class VersionRange(NamedTuple):
     """The protocol versions that one side supports, both bounds included."""
 
     oldest: int
     newest: int
 
-    def highest_common(self, other: "VersionRange") -> int | None:
+    def highest_common(self, other: VersionRange) -> int | None:
         """Return the version to use with `other`, or None if the ranges do not overlap."""
         version = min(self.newest, other.newest)
         return version if version >= max(self.oldest, other.oldest) else None
@@ -39,7 +36,7 @@ class VersionRange(NamedTuple):
         return f"version {self.newest}" if self.oldest == self.newest else f"versions {self.oldest} to {self.newest}"
 
 
-def validate(fields: tuple[Any, ...], kind: type[MessageT], name: str) -> MessageT:
+def validate[MessageT: Struct](fields: tuple[Any, ...], kind: type[MessageT], name: str) -> MessageT:
     """Convert unpacked fields to a message. Raises ProtocolError, which refers to the message as `name`."""
     try:
         return msgspec.convert(fields, kind, builtin_types=(bytes,))

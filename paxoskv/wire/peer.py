@@ -10,7 +10,7 @@ or GOODBYE travels the other way. Versions before 10 had no negotiation and are 
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, Generic, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
@@ -26,8 +26,6 @@ from paxoskv.wire.lock_queue import Ask, Place
 from paxoskv.wire.peer_refusal import OLD_RELEASE, RUNS_OLD_RELEASE, Incompatible, Refusal
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 from paxoskv.wire.vitals import Vitals
-
-MessageT = TypeVar("MessageT")
 
 VERSIONS: Final = VersionRange(10, 10)
 CAPABILITIES: tuple[str, ...] = features.ALL
@@ -60,7 +58,7 @@ _Ballot = Annotated[int, Meta(ge=0, lt=2**62)]
 class Refused(Incompatible):
     """The peer closed the connection with GOODBYE. The message is the peer's reason."""
 
-    witness: "PeerHello | None" = None
+    witness: PeerHello | None = None
     """The peer's handshake, if it has refused this node's disk."""
 
 
@@ -81,7 +79,7 @@ class PredecessorRuns(ProtocolError):
 
 
 @dataclass(frozen=True, slots=True)
-class Codec(Generic[MessageT]):
+class Codec[MessageT]:
     """One engine's messages as bytes, for the wire and for the journal."""
 
     encode: Callable[[MessageT], bytes]

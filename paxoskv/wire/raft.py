@@ -28,7 +28,7 @@ class _Append(Fields, tag=0):
     entries: list[bytes]
 
     @classmethod
-    def of(cls, message: messages.Append) -> "_Append":
+    def of(cls, message: messages.Append) -> _Append:
         entries = [each.encoded for each in message.entries]
         return cls(
             message.term, message.previous_index, message.previous_term, message.committed, message.round, entries
@@ -52,7 +52,7 @@ class _Forward(Fields, tag=6):
     batches: list[bytes]
 
     @classmethod
-    def of(cls, message: messages.Forward) -> "_Forward":
+    def of(cls, message: messages.Forward) -> _Forward:
         return cls(message.term, [batch.encoded for batch in message.batches])
 
     def message(self) -> messages.Forward:
@@ -69,7 +69,7 @@ class _Install(Fields, tag=11):
     sessions: tuple[_Session, ...]
 
     @classmethod
-    def of(cls, message: messages.Install) -> "_Install":
+    def of(cls, message: messages.Install) -> _Install:
         base = message.base
         fields = (message.term, message.snapshot, message.number, message.since, base.index, base.term, base.sessions)
         configuration = None if base.configuration is None else base.configuration.encode()

@@ -92,6 +92,6 @@ class Vitals(Condition):
     stop_clock: int | None = 0
     """The highest stop ticket that it has heard of. A node of 0.5.0 reports None for its older peers."""
 
-    def advance_stop_clock(self, peers: Iterable["Vitals"]) -> None:
+    def advance_stop_clock(self, peers: Iterable[Vitals]) -> None:
         """Raise the stop clock to those in the peers' heartbeats."""
         self.stop_clock = max([each.stop_clock or 0 for each in (self, *peers)])

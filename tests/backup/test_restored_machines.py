@@ -75,7 +75,9 @@ def write_after_images(cluster, *nodes):
         # An image has at most the commits of the first heartbeat that is sent from now on.
         for _ in range(3):
             before = known_commits()
-            eventually(lambda: kv.put(KEYS[0], b"new") and min(map(int.__sub__, known_commits(), before)) > 0)  # noqa: B023
+            eventually(
+                lambda: kv.put(KEYS[0], b"new") and min(map(int.__sub__, known_commits(), before, strict=True)) > 0  # noqa: B023
+            )
     return dict.fromkeys(KEYS, b"new")
 
 

@@ -78,7 +78,7 @@ def test_store(history, assert_linearizable):
 """
 
 
-def run_pytest(directory: Path, *options: str) -> "subprocess.CompletedProcess[str]":
+def run_pytest(directory: Path, *options: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", f"--basetemp={directory / 'base'}", *options]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)

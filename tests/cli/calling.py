@@ -19,7 +19,7 @@ class Call(Protocol):
 
 def program(
     *arguments: str | bytes, env: dict[str, str] | None = None, stdin: bytes = b""
-) -> "subprocess.CompletedProcess[bytes]":
+) -> subprocess.CompletedProcess[bytes]:
     """Run `paxoskv` in a subprocess and wait for it to exit."""
     return subprocess.run([*PROGRAM, *arguments], env=env, input=stdin, capture_output=True, timeout=60, check=False)
 

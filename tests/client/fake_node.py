@@ -86,7 +86,7 @@ class FakeNode:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
-    async def start(self) -> "FakeNode":
+    async def start(self) -> FakeNode:
         """Start listening. After `stop`, reuse the same port."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: _Session(self), "127.0.0.1", self.port)
@@ -102,7 +102,7 @@ class FakeNode:
             session.cut()
         await self.until(lambda: not self.connections)
 
-    async def __aenter__(self) -> "FakeNode":
+    async def __aenter__(self) -> FakeNode:
         return await self.start()
 
     async def __aexit__(self, *_: object) -> None:
@@ -165,7 +165,7 @@ class FakeNode:
     def changed(self) -> None:
         self._changed.set()
 
-    def take(self, session: "_Session", requests: list[wire.Request]) -> None:
+    def take(self, session: _Session, requests: list[wire.Request]) -> None:
         self.frames.append(len(requests))
         self.seen.extend(requests)
         self.changed()
@@ -191,13 +191,13 @@ class FakeNode:
             for frame in frames:
                 self._send_or_hold(session, frame)
 
-    def _send_or_hold(self, session: "_Session", frame: bytes) -> None:
+    def _send_or_hold(self, session: _Session, frame: bytes) -> None:
         if self.hold:
             self._held.append((session, frame))
         else:
             session.write(frame)
 
-    def take_scan(self, session: "_Session", body: tuple[Any, ...]) -> None:
+    def take_scan(self, session: _Session, body: tuple[Any, ...]) -> None:
         identifier, start, end, cursor, keys_only, _, limit = body
         self.scans_seen.append(body)
         self.changed()

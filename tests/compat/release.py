@@ -70,7 +70,7 @@ class Release:
     source: Path
 
     @classmethod
-    def export(cls, commit: str, directory: Path) -> "Release":
+    def export(cls, commit: str, directory: Path) -> Release:
         """Raises CalledProcessError without the history, and FileNotFoundError without git."""
         root = Path(__file__).parents[2]
         archive = subprocess.run(["git", "archive", commit, "paxoskv"], cwd=root, capture_output=True, check=True)
@@ -111,7 +111,7 @@ def export_release(tmp_path_factory):
     def export(commit: str) -> Release:
         try:
             return Release.export(commit, tmp_path_factory.mktemp("release"))
-        except (FileNotFoundError, subprocess.CalledProcessError):
+        except FileNotFoundError, subprocess.CalledProcessError:
             if os.environ.get("CI"):
                 raise
             pytest.skip(f"needs commit {commit} in the git history")

@@ -44,7 +44,7 @@ def assert_both_say(phrase: str, shown: str, printed: str) -> None:
     assert phrase in " ".join(printed.split())
 
 
-def run(folder: Path, store: str) -> "subprocess.CompletedProcess[str]":
+def run(folder: Path, store: str) -> subprocess.CompletedProcess[str]:
     """Run the guide's example test against this store's source."""
     (folder / "store.py").write_text(store)
     return run_pytest(folder, example(GUIDE, "from store import Store"))

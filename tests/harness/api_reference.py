@@ -108,7 +108,7 @@ def format_type(annotation, known):
         return str(annotation)
     try:
         target = resolve(load_package()[path])
-    except (KeyError, griffe.AliasResolutionError):
+    except KeyError, griffe.AliasResolutionError:
         return str(annotation)
     is_alias = target.is_attribute and target.value is not None and not isinstance(target.value, griffe.ExprCall)
     if is_alias and target.parent.is_module and target.name not in known:
@@ -138,9 +138,9 @@ def positional(function):
 
 
 def as_async(item):
-    """Show a method that is marked with `returns_coroutine` as the `async def` that it is to its callers."""
+    """Show a method that is marked with `markcoroutinefunction` as the `async def` that it is to its callers."""
     decorators = [str(each.value) for each in item.decorators] if item.is_function else []
-    if "returns_coroutine" in decorators and "async" not in item.labels:
+    if "inspect.markcoroutinefunction" in decorators and "async" not in item.labels:
         item.labels.add("async")
         item.returns = item.returns.slice.elements[-1]
     return item

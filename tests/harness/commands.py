@@ -58,7 +58,7 @@ class Fifo:
 
 def running(
     cluster: LocalCluster, name: str, *arguments: str, program: Sequence[str] = PROGRAM, **options: Any
-) -> "contextlib.AbstractContextManager[subprocess.Popen[Any]]":
+) -> contextlib.AbstractContextManager[subprocess.Popen[Any]]:
     """Start a paxoskv command for the cluster."""
     command = [*program, name, "--endpoints", ",".join(cluster.endpoints), *arguments]
     return started(command, **{"stdin": subprocess.DEVNULL} | options)

@@ -9,13 +9,13 @@ TESTS = Path(__file__).parents[1]
 COMMAND_LINE = "from paxoskv.cli import main; main()"
 
 
-def start_compiled(code: str, *arguments: str) -> "subprocess.Popen[str]":
+def start_compiled(code: str, *arguments: str) -> subprocess.Popen[str]:
     """Start the code on the compiled build, with the source tree as working directory."""
     command = [os.environ["PAXOSKV_COMPILED"], "-P", "-c", code, *arguments]
     return subprocess.Popen(command, stdout=PIPE, text=True, cwd=TESTS.parent)
 
 
-def output_words(process: "subprocess.Popen[str]") -> list[str]:
+def output_words(process: subprocess.Popen[str]) -> list[str]:
     """Wait for the process to succeed, and return its output split into words."""
     printed, _ = process.communicate()
     assert process.returncode == 0, printed

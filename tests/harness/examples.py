@@ -76,7 +76,7 @@ def assert_shown(shown, printed):
     assert is_shown(shown, printed), f"the page shows:\n{shown}\nbut the output is:\n{printed}"
 
 
-def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
+def run_pytest(folder: Path, source: str) -> subprocess.CompletedProcess[str]:
     """Run `source` as a test file."""
     (folder / "test_example.py").write_text(source)
     (folder / "pytest.ini").write_text("[pytest]\n")

@@ -13,7 +13,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 SOURCE = Path(__file__).with_name("disk_log.c")
 ACKNOWLEDGED = "acknowledged"
@@ -22,8 +21,6 @@ BLOCK_BYTES = (512, 4096)
 """The sizes of a sector and of a page in the page cache."""
 
 _ZEROS = bytes(1 << 16)
-
-Pending = TypeVar("Pending")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +46,7 @@ def read_log(path: Path) -> Iterator[Operation]:
             at = file.tell()
 
 
-def _random_prefix(pending: list[Pending], rng: random.Random) -> list[Pending]:
+def _random_prefix[Pending](pending: list[Pending], rng: random.Random) -> list[Pending]:
     return pending[: rng.choice((0, rng.randint(0, len(pending)), len(pending)))]
 
 

@@ -15,5 +15,5 @@ def test_a_transcript_notices_a_broken_rule(mutant: Mutant) -> None:
 def _differs(text: str) -> bool:
     try:
         return runner.play(text) != text
-    except (AssertionError, RuntimeError, KeyError):
+    except AssertionError, RuntimeError, KeyError:
         return True  # An engine assertion failed, or a command refers to a missing message.

@@ -69,11 +69,11 @@ def test_the_stall_queue_is_bounded() -> None:
 class Caller:
     """A fake client connection."""
 
-    def completed(self, answer: "asyncio.Future[Result]", result: Result) -> bool:
+    def completed(self, answer: asyncio.Future[Result], result: Result) -> bool:
         answer.set_result(result)
         return False
 
-    def ask(self, node: Node, operation: Operation) -> "asyncio.Future[Result]":
+    def ask(self, node: Node, operation: Operation) -> asyncio.Future[Result]:
         answer = asyncio.get_running_loop().create_future()
         operation.target, operation.reply = self, answer
         node.driver.submit([operation])

@@ -76,7 +76,7 @@ class Shop:
     async def run(self, cluster):
         async with contextlib.AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(cluster.connect(timeout=30)) for _ in self.workers]
-            await asyncio.gather(*map(self.work, clients, self.workers))
+            await asyncio.gather(*map(self.work, clients, self.workers, strict=False))
             cluster.heal()
             for ledger in LEDGERS:
                 assert set((await clients[0].get(ledger)).value.decode()) == set(self.workers), "an update is lost"

@@ -62,7 +62,7 @@ class _Node:
     births: frozenset[tuple[Hashable, int]]
     """Those of `alive` that were added before an overlapping remove began, each with the point of its add."""
     read: Read | None = None
-    parent: "_Node | None" = None
+    parent: _Node | None = None
 
 
 class ReadOrder:

@@ -19,7 +19,7 @@ import contextlib
 import operator
 from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from paxoskv.check.elements.calls import NO_CALL, Call, NotDistinct, Violation, name_elements, to_calls
 from paxoskv.check.elements.lives import Life, Read, Remove, first_containing
@@ -32,8 +32,6 @@ from paxoskv.check.models import element_of, reports_change
 from paxoskv.check.running.meter import Meter
 from paxoskv.check.running.stopping import Stopped
 from paxoskv.check.sentences import count_of
-
-T = TypeVar("T")
 
 _INITIAL: Final = Call(-1, -1, None)
 _NEARBY_READS: Final = 16
@@ -257,7 +255,7 @@ def _by_time(calls: dict[Hashable, Call]) -> list[Hashable]:
     return sorted(in_order(calls), key=lambda element: calls[element].finish)
 
 
-def _drop_chunks(items: list[T], still_fails: Callable[[list[T]], bool]) -> None:
+def _drop_chunks[T](items: list[T], still_fails: Callable[[list[T]], bool]) -> None:
     """Leave out ever smaller chunks of `items`, for as long as the rest `still_fails`."""
     size = len(items)
     while size > 1:

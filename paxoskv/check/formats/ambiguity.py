@@ -4,7 +4,6 @@ Comparisons nest. A reading that was chosen this way has the verdict of all thos
 """
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from paxoskv.check.checker import BUDGET, check
 from paxoskv.check.formats.source import Progress
@@ -13,15 +12,14 @@ from paxoskv.check.history import History
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.verdict import Verdict
 
-Converted = TypeVar("Converted", bound=History | ModelHistory)
-Reading = TypeVar("Reading")
-
 
 class Ambiguous(Unreadable):
     """The verdict depends on the reading. Unlike other errors, this does not rule out the reading that raised it."""
 
 
-def convert_valid(readings: Iterable[Reading], convert: Callable[[Reading], Converted]) -> dict[Reading, Converted]:
+def convert_valid[Reading, Converted: History | ModelHistory](
+    readings: Iterable[Reading], convert: Callable[[Reading], Converted]
+) -> dict[Reading, Converted]:
     """The history of each reading that has one, in order. Raises the first error if none does."""
     histories: dict[Reading, Converted] = {}
     errors: list[Unreadable] = []

@@ -83,7 +83,7 @@ def read_maps(
         for layout in layouts.values():
             match, groups, decoders, text = layout.pattern.match, layout.groups, layout.decoders, cursor.text
             while found := match(text, cursor.position):
-                yield cursor.line(), *map(operator.call, decoders, found.group(*groups))
+                yield cursor.line(), *map(operator.call, decoders, found.group(*groups), strict=False)
                 cursor.position = found.end()
         if cursor.position != start:
             continue

@@ -270,7 +270,7 @@ def _encode(text: str) -> bytes:
 def _bytes(encoded: str, name: str) -> bytes:
     try:
         return base64.b64decode(encoded, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _InvalidLine(f'"{name}" is not base64') from None
 
 

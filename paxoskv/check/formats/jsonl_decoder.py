@@ -104,7 +104,7 @@ class Decoder:
         }
         return sorted({index for field in fields for index, line in enumerate(lines) if _lacks(line, field)})
 
-    def _build_strict_decoder(self) -> "msgspec.json.Decoder[Line]":
+    def _build_strict_decoder(self) -> msgspec.json.Decoder[Line]:
         """Build a decoder that rejects new field names, which detects them at no extra cost."""
         if len(self._unknown) > _UNKNOWN_FIELDS_MAX:
             return self._lenient
@@ -169,7 +169,7 @@ def _check_outcome(number: int, line: Line, name: str, value: str) -> None:
         )
 
 
-def _read_line_by_line(decoder: "msgspec.json.Decoder[Line]", text: bytes, line: int) -> tuple[list[Line], list[int]]:
+def _read_line_by_line(decoder: msgspec.json.Decoder[Line], text: bytes, line: int) -> tuple[list[Line], list[int]]:
     objects: list[Line] = []
     lines: list[int] = []
     for at, each in enumerate(text.split(b"\n"), line):

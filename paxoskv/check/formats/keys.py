@@ -17,18 +17,18 @@ changed nor observed anything never make a history unkeyed, and are skipped if t
 import itertools
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from paxoskv.check.diagnosis.observation import is_blind
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.ambiguity import Ambiguous, Converted, convert_valid, have_same_verdict
+from paxoskv.check.formats.ambiguity import Ambiguous, convert_valid, have_same_verdict
 from paxoskv.check.formats.jepsen import pairs
 from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
 from paxoskv.check.formats.jepsen.workloads import KIND_BY_FUNCTION
 from paxoskv.check.formats.missing_keys import MissingKey, settle_missing_keys
 from paxoskv.check.formats.source import Progress
 from paxoskv.check.formats.unreadable import Unreadable
-from paxoskv.check.history import DELETE, FAILED, GET, OK, UNKNOWN
+from paxoskv.check.history import DELETE, FAILED, GET, OK, UNKNOWN, History
 from paxoskv.check.keying import Keying
 from paxoskv.check.model.model import Model, ModelError, ModelHistory, locate_error, model_errors
 from paxoskv.check.model.state_guard import initial_state
@@ -56,7 +56,7 @@ def decide_by_field(option: str, keyed_line: int, keyless_line: int) -> Keying:
     return Keying("field", f"line {keyed_line} has one") if keyed_line else Keying("none", "no operation names a key")
 
 
-def convert_with_keys(
+def convert_with_keys[Converted: History | ModelHistory](
     recording: Recording,
     option: str,
     model: Model[Any] | None,
@@ -86,7 +86,7 @@ class _Workload:
     """Whether the model is a subclass of a built-in one that looks at values itself."""
 
     @classmethod
-    def of(cls, model: Model[Any] | None, calls: list[JepsenCall]) -> "_Workload":
+    def of(cls, model: Model[Any] | None, calls: list[JepsenCall]) -> _Workload:
         if model is None:
             has_lists = any(call.function == "append" for call in calls)
             return cls(_READS, _READS | _DELETES, _READS if has_lists else frozenset())
@@ -136,7 +136,7 @@ class _Assigned:
             self.notes.append(f"completions of {listed} {how}")
 
 
-class _JepsenKeys(Generic[Converted]):
+class _JepsenKeys[Converted: History | ModelHistory]:
     def __init__(
         self,
         recording: Recording,

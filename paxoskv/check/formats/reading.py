@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from paxoskv.check.formats import edn, jsonl, jsonl_transactions
-from paxoskv.check.formats.ambiguity import Converted
 from paxoskv.check.formats.jepsen import bank, clocks, drains, elle, entries, generic, key_value, knossos, workloads
 from paxoskv.check.formats.jepsen.bank import to_account
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
@@ -251,7 +250,7 @@ def read_for_model(
     return history
 
 
-def _convert_calls(
+def _convert_calls[Converted: History | ModelHistory](
     recording: Recording,
     options: ReadOptions,
     model: Model[Any] | None,

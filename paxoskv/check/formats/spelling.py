@@ -68,4 +68,6 @@ def _only_rhymes(name: str, field: str) -> bool:
 
 def _is_typo(name: str, field: str) -> bool:
     """Whether one letter is wrong or letters are swapped. In a short name, that is below the minimum similarity."""
-    return len(name) == len(field) > 2 and (sum(map(operator.ne, name, field)) == 1 or sorted(name) == sorted(field))
+    return len(name) == len(field) > 2 and (
+        sum(map(operator.ne, name, field, strict=False)) == 1 or sorted(name) == sorted(field)
+    )

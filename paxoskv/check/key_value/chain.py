@@ -101,7 +101,7 @@ class Chain:
         read_numbers = list(map(versions.__getitem__, readers))
         seen: dict[int, Value] = dict(zip(read_numbers, values, strict=True))  # type: ignore[arg-type]
         self.seen = seen
-        if not all(map(operator.eq, map(seen.__getitem__, read_numbers), values)):  # type: ignore[arg-type]
+        if not all(map(operator.eq, map(seen.__getitem__, read_numbers), values, strict=False)):  # type: ignore[arg-type]
             self._explain_conflicting_reads(readers)
         expected: set[int] = set()
         if int in set(map(type, map(columns.conditions.__getitem__, form.mutations))):
@@ -278,7 +278,7 @@ class Chain:
             ended = list(map(finishes.__getitem__, rows))
             latest = list(itertools.accumulate(map(starts.__getitem__, rows), max))
             self.order = rows
-            if not any(map(operator.gt, latest, ended)):
+            if not any(map(operator.gt, latest, ended, strict=False)):
                 break
         else:
             self._explain_time(next(at for at, pair in enumerate(zip(latest, ended, strict=True)) if pair[0] > pair[1]))

@@ -53,15 +53,15 @@ def codes_of(columns: Columns) -> bytes:
     outcomes = bytes(columns.outcomes)
     if outcomes.count(OK) == len(outcomes):
         return bytes(columns.kinds)
-    return bytes(map(operator.add, columns.kinds, map(_OUTCOME_OFFSETS.__getitem__, outcomes)))
+    return bytes(map(operator.add, columns.kinds, map(_OUTCOME_OFFSETS.__getitem__, outcomes), strict=False))
 
 
 _REFUSED: Final = frozenset(range(len(OUTCOMES))) - {OK, FAILED, UNKNOWN}
-_IS_READ: Final = bytes(map(operator.or_, _table({OK}, {GET}), _table(_REFUSED, range(len(KINDS)))))
+_IS_READ: Final = bytes(map(operator.or_, _table({OK}, {GET}), _table(_REFUSED, range(len(KINDS))), strict=False))
 _IS_MUTATION: Final = _table({OK}, _MUTATIONS)
 _IS_UNANSWERED_MUTATION: Final = _table({UNKNOWN}, _MUTATIONS)
 _MAY_CONTRADICT: Final = bytes(
-    map(operator.or_, _table({OK}, {INCR, APPEND, DELETE}), _table(_REFUSED, range(len(KINDS))))
+    map(operator.or_, _table({OK}, {INCR, APPEND, DELETE}), _table(_REFUSED, range(len(KINDS))), strict=False)
 )
 
 
@@ -232,7 +232,7 @@ class NormalForm:
         if not sums or None in sums:
             return False
         amounts = map(columns.arguments.__getitem__, rows)
-        before: list[int] = list(map(operator.sub, sums, amounts))
+        before: list[int] = list(map(operator.sub, sums, amounts, strict=False))
         lowest: int = min(min(sums), min(before))  # type: ignore[type-var, assignment]
         highest: int = max(max(sums), max(before))  # type: ignore[type-var, assignment]
         return lowest >= INTEGER_MIN and highest <= INTEGER_MAX

@@ -152,7 +152,7 @@ class _Node(NamedTuple):
     state: State
     used: int
     """Bits of the unanswered operations that were used."""
-    trail: "tuple[object, int] | None"
+    trail: tuple[object, int] | None
 
 
 _MemoKey = tuple[tuple[int, ...], int, Hashable]

@@ -179,7 +179,7 @@ class Zones:
                 latest[cluster] = start
             if finish < earliest[cluster]:
                 earliest[cluster] = finish
-        if any(map(operator.lt, earliest, begun)):
+        if any(map(operator.lt, earliest, begun, strict=False)):
             self._explain_read_before_write(begun)
         self._earliest, self._latest = earliest, latest
 
@@ -266,15 +266,15 @@ class Zones:
             self._explain_cycle()
         # Sort forward zones by earliest finish and other blocks by latest start, the latter first on ties. This order
         # respects real time if any does.
-        keys = list(map(min, finishes, starts))
-        is_forward = list(map(operator.lt, finishes, starts))
+        keys = list(map(min, finishes, starts, strict=False))
+        is_forward = list(map(operator.lt, finishes, starts, strict=False))
         positions = [at for at, forward in enumerate(is_forward) if not forward]
         positions += itertools.compress(range(len(roots)), is_forward)
         positions.sort(key=keys.__getitem__)
         # It fails if an operation starts after one in a later block has finished.
         begun = list(itertools.accumulate(map(starts.__getitem__, positions), max))
         ended = list(map(finishes.__getitem__, positions))
-        if any(map(operator.gt, begun, ended[1:])):
+        if any(map(operator.gt, begun, ended[1:], strict=False)):
             at = next(at for at, pair in enumerate(zip(begun, ended[1:], strict=False)) if pair[0] > pair[1])
             early = max(positions[: at + 1], key=starts.__getitem__)
             self._explain_overlap(roots[early], roots[positions[at + 1]])
@@ -298,7 +298,9 @@ class Zones:
         # The stable sort keeps each writer before its readers, which are in start order.
         order = sorted(keys, key=keys.__getitem__)
         latest = itertools.accumulate(map(starts.__getitem__, order), max)
-        assert not any(map(operator.gt, latest, map(finishes.__getitem__, order))), "the order violates real time"
+        assert not any(map(operator.gt, latest, map(finishes.__getitem__, order), strict=False)), (
+            "the order violates real time"
+        )
         return order
 
     # Explanations.

@@ -32,7 +32,7 @@ class Step:
     """The state after the operation, if it is part of an order."""
 
     @classmethod
-    def describe(cls, model: Model[Any], operation: ModelOperation, time_unit: str, state: str | None = None) -> "Step":
+    def describe(cls, model: Model[Any], operation: ModelOperation, time_unit: str, state: str | None = None) -> Step:
         """Ask the model for its description of `operation`."""
         written = operation.written
         shown = operation if written is None else replace(operation, argument=written[0], result=written[1])

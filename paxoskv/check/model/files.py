@@ -37,7 +37,8 @@ class _Finder:
             return None
         file = os.fsdecode(bytes.fromhex(name.removeprefix(_PREFIX)))
         loader = SourceFileLoader(name, file)
-        return importlib.util.spec_from_file_location(name, file, loader=loader, submodule_search_locations=None)
+        # The stubs ask for `load_module`, which Python 3.15 has removed.
+        return importlib.util.spec_from_file_location(name, file, loader=loader, submodule_search_locations=None)  # type: ignore[arg-type]
 
 
 sys.meta_path.append(_Finder)

@@ -9,7 +9,7 @@ import os
 import traceback
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Final, Generic, TypeVar, cast
+from typing import Any, ClassVar, Final, cast
 
 from paxoskv.check.history import Fault
 from paxoskv.check.keying import Keying
@@ -17,8 +17,6 @@ from paxoskv.check.model.notation import PYTHON, Notation
 from paxoskv.check.model.notation import abbreviate as abbreviate
 from paxoskv.check.model.tagging import tag_types
 from paxoskv.check.model.values import NESTED, FrozenMap, freeze, matches
-
-State = TypeVar("State", bound=Hashable)
 
 MODEL_FAILURES: Final = (Exception, SystemExit)
 """What to catch around a model's code. A model that exits with code 0 must not look like a pass."""
@@ -120,7 +118,7 @@ class ModelOperation:
         return isinstance(result, NESTED) and matches(result, value)
 
 
-class Model(abc.ABC, Generic[State]):
+class Model[State: Hashable](abc.ABC):
     """Describes how an object behaves when its operations run one at a time.
 
     Subclass `Model[State]`, where `State` is the type of the object's state, and define `initial()` and `step()`. The
@@ -191,7 +189,7 @@ class Model(abc.ABC, Generic[State]):
             f"the state of {name} is a {type(own).__name__}; define {name}.parse_initial(value) to build one"
         )
 
-    def validate(self, operation: ModelOperation) -> None:
+    def validate(self, operation: ModelOperation) -> None:  # noqa: B027
         """Reject an operation that the model does not have, so that a typo is not reported as a violation.
 
         This is called when an operation is added to a history. By default it accepts all operations.
@@ -251,7 +249,7 @@ class Model(abc.ABC, Generic[State]):
         return abbreviate(state)
 
 
-class BuiltInModel(Model[State]):
+class BuiltInModel[State: Hashable](Model[State]):
     """A model that keeps values of different types apart, and whose constructor takes what `--initial` does."""
 
     anonymous = True

@@ -28,7 +28,7 @@ class Notation:
     """A model gets keywords and symbols as strings. This has the type of each, or None if the history writes the same
     text in several ways."""
 
-    def restricted_to(self, values: Iterable[Any]) -> "Notation":
+    def restricted_to(self, values: Iterable[Any]) -> Notation:
         """The notation with only the spellings of the strings in `values`, at any depth."""
         spellings, remaining = {}, list(values)
         while remaining:
@@ -124,7 +124,7 @@ class _Printer:
         try:
             # The default repr has the module's name, which for a model file is long and meaningless.
             return repr(value).replace(f"<{type(value).__module__}.", "<", 1)
-        except (Exception, SystemExit):  # A faulty __repr__ must not hide the message that the value is part of.
+        except Exception, SystemExit:  # A faulty __repr__ must not hide the message that the value is part of.
             return f"<{type(value).__name__} object>"
 
     def _elements(self, values: Collection[Any], depth: int) -> str:

@@ -100,7 +100,7 @@ class ModelTask:
         found.states = meter.states
         return found
 
-    def _explain(self, deepest: "_Node", blocked: list[ModelOperation], states: States, meter: Meter) -> Counterexample:
+    def _explain(self, deepest: _Node, blocked: list[ModelOperation], states: States, meter: Meter) -> Counterexample:
         def state_text(state: Hashable) -> str:
             text = describe_state(self.model, states.value(state), self.operations[0].notation)
             meter.poll()
@@ -119,7 +119,7 @@ class ModelTask:
             blocked=tuple(map(describe, blocked)),
         )
 
-    def _explain_return(self, deepest: "_Node", blocked: list[ModelOperation], states: States) -> str:
+    def _explain_return(self, deepest: _Node, blocked: list[ModelOperation], states: States) -> str:
         """A sentence if `step` mixes `yield` with `return state`. That is legal, so the verdict stands."""
         unanswered = (each for each in self.operations if each.outcome == "unknown")
         for operation in itertools.chain(blocked, unanswered):
@@ -131,7 +131,7 @@ class ModelTask:
                 )
         return ""
 
-    def _explain_without_model(self, deepest: "_Node", blocked: list[ModelOperation]) -> Counterexample:
+    def _explain_without_model(self, deepest: _Node, blocked: list[ModelOperation]) -> Counterexample:
         order = [operation for operation, _ in deepest.path()]
         model = _DefaultDescriptions()
         return Counterexample(
@@ -162,7 +162,7 @@ class _Node:
     state: Hashable
     used: int
     """Bit set of the unanswered operations that are placed."""
-    parent: "_Node | None" = None
+    parent: _Node | None = None
     operation: ModelOperation | None = None
     """The operation that leads here from `parent`."""
 

@@ -43,7 +43,7 @@ _STATE_SOURCES: Final = (types.GeneratorType, list, Iterator)
 class _Handle:
     """Stands for a state whose value may be dropped."""
 
-    states: "States"
+    states: States
     digest: int
     parent: Hashable
     operation: ModelOperation

@@ -78,7 +78,7 @@ def guard_step(model: Model[Any]) -> StepFunction:
     return guarded
 
 
-def _step_unchanged(step: StepFunction, state: Hashable, operation: ModelOperation, before: "_Snapshot") -> Any:
+def _step_unchanged(step: StepFunction, state: Hashable, operation: ModelOperation, before: _Snapshot) -> Any:
     states = step(state, operation)
     if before.has_objects:
         # A generator's body runs only when it is consumed.
@@ -96,7 +96,7 @@ def _step_unchanged(step: StepFunction, state: Hashable, operation: ModelOperati
     return states
 
 
-def _changes_again(step: StepFunction, state: Hashable, operation: ModelOperation, before: "_Snapshot") -> bool:
+def _changes_again(step: StepFunction, state: Hashable, operation: ModelOperation, before: _Snapshot) -> bool:
     if isinstance(states := step(state, operation), Iterator):
         collections.deque(states, maxlen=0)
     return _Snapshot(state).private != before.private

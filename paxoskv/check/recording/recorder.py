@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from types import TracebackType
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Self
 
 from paxoskv.check.history import (
     KIND_NUMBERS,
@@ -33,10 +33,7 @@ class _Unset:
 _UNSET: Final = _Unset()
 
 
-Recorded = TypeVar("Recorded", bound=Operation | ModelOperation | Transaction)
-
-
-class BaseRecorder(Generic[Recorded]):
+class BaseRecorder[Recorded: Operation | ModelOperation | Transaction]:
     """A thread-safe log of calls and faults. Times are measured from its creation."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -104,7 +101,7 @@ class BaseRecorder(Generic[Recorded]):
             self._operations[operation.number - 1] = operation
 
 
-class BaseCall(Generic[Recorded]):
+class BaseCall[Recorded: Operation | ModelOperation | Transaction]:
     """The `with` or `async with` block around one call. Leaving it logs the outcome."""
 
     def __init__(self, recorder: BaseRecorder[Recorded], operation: Recorded) -> None:
@@ -238,7 +235,7 @@ class Recorder(BaseRecorder[Operation]):
         kind: str,
         key: Data = b"",
         value: Data | None = None,
-        expected: "Data | _Unset | None" = _UNSET,
+        expected: Data | _Unset | None = _UNSET,
         by: int | None = None,
         if_version: int | None = None,
     ) -> Call:

@@ -264,7 +264,7 @@ def _float(number: int) -> float:
         return math.inf
 
 
-def _shuffled(column: "array.array[float] | array.array[int]") -> bytes:
+def _shuffled(column: array.array[float] | array.array[int]) -> bytes:
     if sys.byteorder == "big":
         column = column[:]
         column.byteswap()

@@ -12,10 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from types import FrameType
-from typing import Final, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Final
 
 TICK_S: Final = 0.02
 """A search ticks after any call into its model that ends at least this long after the previous tick."""
@@ -29,7 +26,7 @@ class Stopped(BaseException):
     """The work must end now. It is not an `Exception`, so that error handlers let it pass."""
 
 
-def interruptible(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def interruptible[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that may be abandoned at any point. The caller handles `Stopped`."""
     return function(*args, **kwargs)
 

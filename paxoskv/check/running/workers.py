@@ -42,7 +42,7 @@ _NOT_PICKLABLE: Final = "with more than one job, the model must be importable an
 
 # Set in each worker process.
 _stop: ctypes.c_bool
-_states: "ctypes.Array[ctypes.c_int64]"
+_states: ctypes.Array[ctypes.c_int64]
 
 
 class _Context(SpawnContext):
@@ -141,7 +141,7 @@ def _batches(attempts: Iterable[SearchJob]) -> Iterator[list[SearchJob]]:
         yield batch
 
 
-def _start_worker(stop: ctypes.c_bool, states: "ctypes.Array[ctypes.c_int64]") -> None:
+def _start_worker(stop: ctypes.c_bool, states: ctypes.Array[ctypes.c_int64]) -> None:
     global _stop, _states
     _stop, _states = stop, states
     # A model may print, and the parent's standard output may be JSON.

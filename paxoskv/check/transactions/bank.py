@@ -216,7 +216,7 @@ class _Accounts(Model[_State]):
         if isinstance(state, _Unknown):
             yield from self._step_unknown(state, operation)
         elif operation.kind == "transfer":
-            after = tuple(map(operator.add, state, operation.argument))
+            after = tuple(map(operator.add, state, operation.argument, strict=False))
             if self._overdrafts or min(after, default=0) >= 0:
                 yield after
         elif operation.kind == "read" and state == operation.argument:
@@ -224,10 +224,10 @@ class _Accounts(Model[_State]):
 
     def _step_unknown(self, state: _Unknown, operation: ModelOperation) -> Iterator[_State]:
         if operation.kind == "transfer":
-            lowest = tuple([max(0, each) for each in map(operator.add, state.lowest, operation.argument)])
+            lowest = tuple([max(0, each) for each in map(operator.add, state.lowest, operation.argument, strict=False)])
             yield state if self._overdrafts else _Unknown(lowest)
         elif operation.kind == "guess" and (
-            self._overdrafts or all(map(operator.ge, operation.argument, state.lowest))
+            self._overdrafts or all(map(operator.ge, operation.argument, state.lowest, strict=False))
         ):
             yield operation.argument
 

@@ -31,7 +31,7 @@ class WriteOrder(NamedTuple):
     first: int
     second: int
 
-    def reversed(self) -> "WriteOrder":
+    def reversed(self) -> WriteOrder:
         return WriteOrder(self.key, self.second, self.first)
 
     def edges(self, events: Events) -> Iterator[tuple[int, int]]:

@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from paxoskv.check.transactions.history import Atom
 from paxoskv.check.transactions.progress import Progress
@@ -13,8 +13,6 @@ PROCESS: Final = 1
 WR: Final = 2
 RW: Final = 3
 KINDS: Final = ("ww", "process", "wr", "rw")
-
-_Node = TypeVar("_Node")
 
 
 class Dependency(NamedTuple):
@@ -81,13 +79,13 @@ class Graph:
         return [event + 1, *(2 * target + (target < self.size) for target, each in edges if each.kind == RW)]
 
 
-def components(
-    nodes: Iterable[_Node], successors: Callable[[_Node], Iterable[_Node]], progress: Progress
-) -> Iterator[Sequence[_Node]]:
+def components[Node](
+    nodes: Iterable[Node], successors: Callable[[Node], Iterable[Node]], progress: Progress
+) -> Iterator[Sequence[Node]]:
     """Yield the strongly connected components that `nodes` reach, each after all that it leads to (Tarjan)."""
     finished = 1 << 62
-    lowest: dict[_Node, int] = {}
-    unassigned: list[_Node] = []
+    lowest: dict[Node, int] = {}
+    unassigned: list[Node] = []
     numbers = itertools.count()
     for root in nodes:
         if root in lowest:

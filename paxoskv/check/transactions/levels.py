@@ -42,7 +42,7 @@ class Level(NamedTuple):
         """Below snapshot isolation a bank may show any total, and its search knows no sessions."""
         return self.isolation >= Isolation.SNAPSHOT and self.ordering is not Ordering.SESSION
 
-    def is_weaker_than(self, other: "Level") -> bool:
+    def is_weaker_than(self, other: Level) -> bool:
         return self != other and self.isolation <= other.isolation and self.ordering <= other.ordering
 
 

@@ -52,7 +52,7 @@ class _Conflict:
     choices: frozenset[_Choice]
     events: list[int]
     keys: list[_Key]
-    earlier: list["_Conflict"]
+    earlier: list[_Conflict]
 
 
 class _Wait(NamedTuple):

@@ -3,13 +3,11 @@
 import math
 import time
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.check.key_value.normal import Tick
 
 _STEPS_PER_TICK: Final = 2048
-
-Item = TypeVar("Item")
 
 
 class TimedOut(Exception):
@@ -38,7 +36,7 @@ class Progress:
         if time.perf_counter() >= self._deadline:
             raise TimedOut
 
-    def over(self, items: Iterable[Item]) -> Iterator[Item]:
+    def over[Item](self, items: Iterable[Item]) -> Iterator[Item]:
         """Count each item as a step."""
         for item in items:
             self.advance()

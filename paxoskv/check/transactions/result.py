@@ -54,7 +54,7 @@ class Anomaly:
     transactions: tuple[Transaction, ...]
     cycle: tuple[Edge, ...] = ()
     count: int | None = None
-    cases: tuple["Anomaly", ...] = ()
+    cases: tuple[Anomaly, ...] = ()
 
 
 @dataclass(slots=True)

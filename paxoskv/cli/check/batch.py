@@ -11,7 +11,7 @@ from paxoskv.cli.check.outcome import Outcome
 from paxoskv.cli.check.run import Options, check_file
 
 
-def check_files(files: Sequence[str], options: Options) -> Generator[Outcome, None, None]:
+def check_files(files: Sequence[str], options: Options) -> Generator[Outcome]:
     """Yield each file's outcome, in argument order."""
     # Workers do not inherit standard input or the pipes of a shell's process substitution.
     if options.jobs > 1 and all(file != "-" and os.path.isfile(file) for file in files):
@@ -19,7 +19,7 @@ def check_files(files: Sequence[str], options: Options) -> Generator[Outcome, No
     return (check_file(file, options) for file in files)
 
 
-def _check_in_pool(files: Sequence[str], options: Options) -> Generator[Outcome, None, None]:
+def _check_in_pool(files: Sequence[str], options: Options) -> Generator[Outcome]:
     # Imported here to keep the command's start-up short.
     import multiprocessing
     from concurrent.futures import ProcessPoolExecutor

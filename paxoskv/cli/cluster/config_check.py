@@ -65,7 +65,7 @@ def check(config_path: Path, name: str | None, data: str | None, as_json: bool) 
         say(f"node {row['id']}: port {row['port']}, {row['data']}, {_STATES[str(row['state'])]}")
 
 
-def _find_objection(node: "NodePlan", path: Path) -> str:
+def _find_objection(node: NodePlan, path: Path) -> str:
     """Return why the member in a directory would not use the file, or ""."""
     from paxoskv.host.plan import NODE
     from paxoskv.server.lifecycle.file_choice import choose_file

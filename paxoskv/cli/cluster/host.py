@@ -3,12 +3,13 @@
 import os
 import signal
 import socket
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from paxoskv.cli import F, json_option
+from paxoskv.cli import json_option
 from paxoskv.cli.cluster.service import ServiceCommand, exit_now
 from paxoskv.cli.params import config_option
 from paxoskv.server.lifecycle.signals import shutdown_signals
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from paxoskv.host.directories import Host
 
 
-def host_options(command: F) -> F:
+def host_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options that select a host's nodes."""
     name = click.option(
         "--name",
@@ -34,7 +35,7 @@ def host_options(command: F) -> F:
     return config_option(name(data(command)))
 
 
-def describe_host(config_path: Path, name: str | None, data: str | None) -> "Host":
+def describe_host(config_path: Path, name: str | None, data: str | None) -> Host:
     """Return the host that these options and this process's variables describe."""
     from paxoskv.host.directories import DATA, Host
 

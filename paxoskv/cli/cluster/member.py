@@ -5,12 +5,12 @@ import json
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple, TypeVar, cast
+from typing import Any, Final, Literal, NamedTuple, cast
 
 import click
 import msgspec
 
-from paxoskv.cli import F, json_option
+from paxoskv.cli import json_option
 from paxoskv.cli.cluster.selection import endpoints_or_listed, is_number, select_members
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
 from paxoskv.cli.ending import run_until_sigterm
@@ -26,8 +26,6 @@ from paxoskv.core.slots import SLOTS
 from paxoskv.server.monitoring.findings import printable
 from paxoskv.server.monitoring.view import name_nodes
 from paxoskv.wire.members import ApplyFile, ChangeReply, MapChange, MemberList, Remove, Replace, SetReplicas, SetRouting
-
-T = TypeVar("T")
 
 _NODE_ID: Final = click.IntRange(1, NODE_ID_MAX)
 _PROGRESS_S: Final = 1.0
@@ -53,7 +51,7 @@ def member() -> None:
     """
 
 
-def _change_options(command: F) -> F:
+def _change_options[F: Callable[..., Any]](command: F) -> F:
     command = json_option("Print the plan and the resulting members as JSON.")(command)
     return click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")(command)
 
@@ -232,7 +230,7 @@ def abort(endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     _run(endpoints, timeout, lambda kv: _abort(kv, dry_run, as_json))
 
 
-def _run(endpoints: str, timeout: float, action: Callable[[Client], Awaitable[T]]) -> T:
+def _run[T](endpoints: str, timeout: float, action: Callable[[Client], Awaitable[T]]) -> T:
     async def connected() -> T:
         async with connect(endpoints, timeout=timeout) as kv:
             return await action(kv)
@@ -398,7 +396,7 @@ def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
         rows.append([str(each.id), each.client, each.peer, each.zone or "-", f"{each.share:.0%}", state, progress])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+        click.echo("  ".join(map(str.ljust, row, widths, strict=False)).rstrip())
     spare = found.tolerated_failures
     health = f"further failures tolerated: {spare}" if spare >= 0 else "some keys have no quorum"
     if found.margin_reason:

@@ -27,7 +27,7 @@ def describe_slots(ranges: Sequence[tuple[int, int]]) -> str:
     return f"{count:,} of {SLOTS:,} slots ({', '.join(f'{first}-{last}' for first, last in ranges)})"
 
 
-def damage_fields(result: "Salvaged") -> dict[str, object]:
+def damage_fields(result: Salvaged) -> dict[str, object]:
     """Return the complete report for --json."""
     return {
         "damaged_directories": [
@@ -58,7 +58,7 @@ def damage_fields(result: "Salvaged") -> dict[str, object]:
     }
 
 
-def print_outdated(result: "Salvaged") -> None:
+def print_outdated(result: Salvaged) -> None:
     """Say on standard error which directories have lost votes, and what became of their data."""
     for each in result.outdated_directories:
         use = "its keys were left out"
@@ -72,7 +72,7 @@ def print_outdated(result: "Salvaged") -> None:
         warn("to see writes that only such directories have, salvage them alone into another file")
 
 
-def print_damage(result: "Salvaged") -> None:
+def print_damage(result: Salvaged) -> None:
     """Print the report on standard error, with a limited number of keys."""
     for directory in result.damaged_directories:
         for problem in directory.problems:
@@ -107,7 +107,7 @@ def print_damage(result: "Salvaged") -> None:
         say("together, the directories hold every acknowledged write of the unknown keys", err=True)
 
 
-def _describe_log(log: "JoinedLog") -> str:
+def _describe_log(log: JoinedLog) -> str:
     """Say what is known about a log that may be incomplete."""
     applied = f"the Raft log was applied up to entry {log.last_index:,}"
     if log.is_newest:

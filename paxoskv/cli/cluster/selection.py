@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _ZONE_PREFIX: Final = "zone="
 
 
-def endpoints_or_listed(endpoints: str, file: "ClusterConfig") -> str:
+def endpoints_or_listed(endpoints: str, file: ClusterConfig) -> str:
     """Return the endpoints if the user gave any, or else the client addresses in the file."""
     if click.get_current_context().get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
         return endpoints

@@ -3,11 +3,12 @@
 import json
 import os
 import sys
-from typing import Any, TypeVar
+from collections.abc import Callable
+from typing import Any
 
 import click
 
-from paxoskv.cli import F, json_option
+from paxoskv.cli import json_option
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.streams import say
@@ -17,7 +18,6 @@ from paxoskv.wire import users as wire
 from paxoskv.wire.security.passwords import PASSWORD_BYTES_MAX
 from paxoskv.wire.security.users import Rights
 
-ResultT = TypeVar("ResultT")
 Prefixes = tuple[str, ...]
 _READS = (wire.LIST, wire.IS_LOGIN_REQUIRED)
 
@@ -42,12 +42,12 @@ def _check_name(context: click.Context, parameter: click.Parameter, name: str) -
     return name
 
 
-def _change_options(command: F) -> F:
+def _change_options[F: Callable[..., Any]](command: F) -> F:
     command = endpoints_option(timeout_option(json_option("Print the result as JSON.")(command)))
     return click.argument("name", callback=_check_name)(command)
 
 
-def _rights_options(command: F) -> F:
+def _rights_options[F: Callable[..., Any]](command: F) -> F:
     for right in ("write", "read"):
         text = f"The right to {right} keys with this prefix; '' means all keys. May be repeated."
         command = click.option(f"--{right}", metavar="PREFIX", multiple=True, help=text)(command)
@@ -250,7 +250,7 @@ def _change(name: str, change: wire.UserChange, endpoints: str, timeout: float, 
     say(json.dumps({"user": change.name, "result": result}) if as_json else f"{result} user {change.name}")
 
 
-def _call(endpoints: str, timeout: float, name: str, request: object, result_type: type[ResultT]) -> ResultT:
+def _call[ResultT](endpoints: str, timeout: float, name: str, request: object, result_type: type[ResultT]) -> ResultT:
     async def connected() -> ResultT:
         async with connect(endpoints, timeout=timeout) as kv:
             return await call(kv, name, request, result_type, is_write=name not in _READS)

@@ -7,7 +7,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -24,8 +24,6 @@ from paxoskv.core.limits import VALUE_BYTES_CEILING
 from paxoskv.core.text import value_fields
 from paxoskv.core.units import parse_ttl
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 DEFAULT_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 _STDIN = "-"
 
@@ -38,7 +36,7 @@ def _export(context: click.Context, parameter: click.Parameter, value: str | Non
         os.environ[str(parameter.envvar)] = value
 
 
-def login_options(command: F) -> F:
+def login_options[F: Callable[..., Any]](command: F) -> F:
     """Add --user and --tls-ca."""
     for flag, variable, metavar, text in (
         ("--tls-ca", CA_VARIABLE, "FILE", "Connect with TLS, trusting this CA certificate."),
@@ -50,7 +48,7 @@ def login_options(command: F) -> F:
     return command
 
 
-def endpoints_option(command: F) -> F:
+def endpoints_option[F: Callable[..., Any]](command: F) -> F:
     """Add --endpoints, --user and --tls-ca."""
     return click.option(
         "--endpoints",
@@ -64,7 +62,7 @@ def endpoints_option(command: F) -> F:
     )(login_options(command))
 
 
-def timeout_option(command: F) -> F:
+def timeout_option[F: Callable[..., Any]](command: F) -> F:
     """Add --timeout."""
     return click.option(
         "--timeout",
@@ -78,7 +76,7 @@ def timeout_option(command: F) -> F:
     )(command)
 
 
-def connection_options(command: F) -> F:
+def connection_options[F: Callable[..., Any]](command: F) -> F:
     """Add --endpoints, --prefer, --timeout and --json."""
     prefer = click.option(
         "--prefer",
@@ -205,7 +203,7 @@ _IF_VERSION = click.option(
 )
 
 
-def _ttl_options(command: F) -> F:
+def _ttl_options[F: Callable[..., Any]](command: F) -> F:
     """Add --ttl and --keep-ttl."""
     ttl = click.option(
         "--ttl",

@@ -5,13 +5,11 @@ import json
 import sys
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, NoReturn, Self, TypeVar
+from typing import Any, Final, NoReturn, Self
 
 import click
 
 from paxoskv.cli.streams import ignore_output_errors, say
-
-T = TypeVar("T")
 
 _INTERVAL_S: Final = 0.25
 # How long an interrupt waits for the writes in flight, so that the count is exact.
@@ -45,7 +43,9 @@ class ProgressLine:
                 click.echo(_CLEAR_LINE + text, err=True, nl=False)
 
 
-async def run_with_progress(work: Coroutine[Any, Any, T], describe: Callable[[], str], stop: Callable[[], None]) -> T:
+async def run_with_progress[T](
+    work: Coroutine[Any, Any, T], describe: Callable[[], str], stop: Callable[[], None]
+) -> T:
     """Run `work`. On cancellation, call `stop` and let it finish its requests in flight."""
     task = asyncio.create_task(work)
     with ProgressLine() as progress:

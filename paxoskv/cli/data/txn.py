@@ -65,7 +65,7 @@ def txn(text: str | None, file: BinaryIO | None, **options: Any) -> None:
         if options["as_json"]:
             click.echo(json.dumps(describe_results(actions, results)))
         else:
-            for line in map(_line_of, actions, results):
+            for line in map(_line_of, actions, results, strict=False):
                 click.echo(line)
 
 

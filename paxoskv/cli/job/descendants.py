@@ -44,7 +44,7 @@ def _read_proc(pid: int) -> Process | None:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
             fields = file.read().rpartition(b")")[2].split()  # The program's name may contain anything.
         return Process(pid, int(fields[1]), int(fields[2]), int(fields[19]))
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
 
 
@@ -109,7 +109,7 @@ class Descendants:
         """List them, parents first. This misses those that are forked meanwhile."""
         try:
             table = _list_proc() if _IS_LINUX else _list_ps()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return []
         own_pid = os.getpid()
         found: list[Process] = []

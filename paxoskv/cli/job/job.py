@@ -56,7 +56,7 @@ class Job:
         self._is_running = False
         self._is_subreaper = False
 
-    async def __aenter__(self) -> "Job":
+    async def __aenter__(self) -> Job:
         self._socket, theirs = socket.socketpair()
         with theirs:
             self._reader, self._writer = await asyncio.open_unix_connection(sock=self._socket)

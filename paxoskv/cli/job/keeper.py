@@ -234,7 +234,7 @@ class _Keeper:
             if self._terminal.is_awaited and not was_awaited:
                 self._channel.send("suspended")
 
-    def _end_helpers(self, watchdog: "subprocess.Popen[bytes]") -> None:
+    def _end_helpers(self, watchdog: subprocess.Popen[bytes]) -> None:
         """End the processes that depend on the command's group, whose id may be reused after the command's exit."""
         helpers = self._descendants.helpers
         if watchdog.pid in helpers:
@@ -253,7 +253,7 @@ class _Keeper:
             self._count_down(time.monotonic(), EXIT_S)
 
 
-def _start_watchdog(group: int, channel: int) -> "subprocess.Popen[bytes]":
+def _start_watchdog(group: int, channel: int) -> subprocess.Popen[bytes]:
     """Kill the group if the keeper dies, as it does together with `paxoskv` in ``killall -9 python``.
 
     The watchdog holds the socket open, so `paxoskv` learns of the keeper's death only after the kill.

@@ -114,7 +114,7 @@ def film(
     _report(target, reels, as_json)
 
 
-def _play(name: str, mode: str, cut: "Cut") -> "list[Reel]":
+def _play(name: str, mode: str, cut: Cut) -> list[Reel]:
     from paxoskv.tools.film import make_reel
     from paxoskv.tools.film.footage import why_empty
     from paxoskv.tools.film.scenarios import SCENARIOS, perform
@@ -165,7 +165,7 @@ def _refuse(message: str, as_json: bool) -> NoReturn:
     raise SystemExit(BAD_USAGE)
 
 
-def _report(html: Path, reels: "list[Reel]", as_json: bool) -> None:
+def _report(html: Path, reels: list[Reel], as_json: bool) -> None:
     if as_json:
         films = [
             {

@@ -222,8 +222,8 @@ def simulate(
 
 
 def _reports(
-    simulations: "Simulations | SystemSimulations", seeds: range, jobs: int, record: Path | None
-) -> "Iterator[Report]":
+    simulations: Simulations | SystemSimulations, seeds: range, jobs: int, record: Path | None
+) -> Iterator[Report]:
     from paxoskv.sim.engine import run
     from paxoskv.sim.engine.parameters import Configuration
     from paxoskv.sim.engine.trace import Trace
@@ -252,7 +252,7 @@ class _Progress:
         self._bar = Progress(console=console, transient=True, disable=not (wanted and console.is_terminal))
         self._task = self._bar.add_task("runs", total=total)
 
-    def __enter__(self) -> "_Progress":
+    def __enter__(self) -> _Progress:
         self._bar.start()
         return self
 
@@ -281,7 +281,7 @@ def _command(mode: str, seed: int, options: Mapping[str, int | None], changes: S
 
 
 def _show(
-    totals: "Totals",
+    totals: Totals,
     failures: list[dict[str, object]],
     seconds: float,
     mode: str,

@@ -1,10 +1,11 @@
 """The workload options that `bench` and `compare` share."""
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 import click
 
-from paxoskv.cli import F, Number, Seconds
+from paxoskv.cli import Number, Seconds
 from paxoskv.cli.params import Keyword, Size
 from paxoskv.tools.load.plan import Plan
 
@@ -128,7 +129,7 @@ _OPTIONS: Final = (
 )
 
 
-def workload_options(command: F) -> F:
+def workload_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options that `plan_of` takes."""
     for option in reversed(_OPTIONS):
         command = option(command)

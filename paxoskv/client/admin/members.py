@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.client.client import Client, connect
 from paxoskv.client.nodes.connection import CallsUnsupported
@@ -31,8 +31,6 @@ from paxoskv.wire import members as wire
 from paxoskv.wire.client import CLUSTER_ID, STANDBYS
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.peer_refusal import RUNS_OLD_RELEASE
-
-T = TypeVar("T")
 
 _POLL_S: Final = 0.2
 # After a move or a restart, a node answers "busy" until the next heartbeats. A dry run waits that out, but not a move.
@@ -224,7 +222,7 @@ async def wait_for_move(
     return await _poll(lambda: list_members(kv, leaving), has_ended)
 
 
-async def _poll(fetch: Callable[[], Awaitable[T]], is_done: Callable[[T], bool]) -> T:
+async def _poll[T](fetch: Callable[[], Awaitable[T]], is_done: Callable[[T], bool]) -> T:
     """Fetch the cluster's state until it is the awaited one. Raises OutcomeUnknown after a long outage."""
     now = current_machine().monotonic
     answered_at = now()

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, overload
 
 from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
@@ -33,7 +33,6 @@ from paxoskv.client.view.codecs import BytesCodec, Codec
 from paxoskv.client.view.scope import Scope
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
-T = TypeVar("T")
 # Number of scan results passed between threads at a time.
 _SCAN_BATCH = 64
 # Number of keys of a bulk call passed at a time.
@@ -110,7 +109,7 @@ class BlockingClient(Unpicklable):
     def _client(self) -> asynchronous.Client:
         return self._thread.client
 
-    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._thread.run(coroutine)
 
     def close(self) -> None:
@@ -129,7 +128,7 @@ class BlockingClient(Unpicklable):
             warnings.warn("a paxoskv client was never closed", ResourceWarning, source=self, stacklevel=2)
             self._thread.begin_close()
 
-    def __enter__(self) -> "BlockingClient":
+    def __enter__(self) -> BlockingClient:
         return self
 
     def __exit__(
@@ -178,7 +177,7 @@ class BlockingClient(Unpicklable):
         keys_only: Literal[False] = False,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> Generator[Found[bytes], None, None]: ...
+    ) -> Generator[Found[bytes]]: ...
 
     @overload
     def scan(
@@ -190,7 +189,7 @@ class BlockingClient(Unpicklable):
         keys_only: bool,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> Generator[Found[bytes | None], None, None]: ...
+    ) -> Generator[Found[bytes | None]]: ...
 
     def scan(
         self,
@@ -201,7 +200,7 @@ class BlockingClient(Unpicklable):
         keys_only: bool = False,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> Generator[Found[Any], None, None]:
+    ) -> Generator[Found[Any]]:
         """See `Client.scan`. Use it with `for`."""
         found = self._client.scan(prefix, start=start, end=end, keys_only=keys_only, limit=limit, timeout=timeout)
         error: BaseException | None = None
@@ -268,7 +267,9 @@ class BlockingClient(Unpicklable):
         """See `Client.delete_prefix`."""
         return self._run(self._client.delete_prefix(prefix, all_keys=all_keys, timeout=timeout))
 
-    def _run_batches(self, items: Iterator[Any], call: Callable[[list[Any]], Coroutine[Any, Any, list[T]]]) -> list[T]:
+    def _run_batches[T](
+        self, items: Iterator[Any], call: Callable[[list[Any]], Coroutine[Any, Any, list[T]]]
+    ) -> list[T]:
         """Consume the items on the caller's thread, since their iterator may block or use this client."""
         results: list[T] = []
         while batch := list(islice(items, _BULK_BATCH)):
@@ -303,7 +304,7 @@ class BlockingClient(Unpicklable):
         """See `Client.snapshot`."""
         return self._run(self._client.snapshot(names_of(keys), timeout=timeout))
 
-    def transact(
+    def transact[T](
         self,
         function: Callable[[BlockingTransaction], T],
         *,
@@ -348,7 +349,7 @@ class BlockingClient(Unpicklable):
     def view(self, prefix: Data) -> BlockingView[bytes]: ...
 
     @overload
-    def view(self, prefix: Data, codec: Codec[T]) -> BlockingView[T]: ...
+    def view[T](self, prefix: Data, codec: Codec[T]) -> BlockingView[T]: ...
 
     def view(self, prefix: Data, codec: Codec[Any] | None = None) -> BlockingView[Any]:
         """See `Client.view`."""
@@ -359,7 +360,7 @@ class BlockingClient(Unpicklable):
         return self._run(self._client.status(timeout=timeout))
 
 
-def _complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def _complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine of `BlockingCaller`, which never suspends."""
     try:
         coroutine.send(None)
@@ -425,7 +426,7 @@ def connect(
     )
 
 
-def _run_transaction(thread: LoopThread, steps: Transact, function: Callable[[BlockingTransaction], T]) -> T:
+def _run_transaction[T](thread: LoopThread, steps: Transact, function: Callable[[BlockingTransaction], T]) -> T:
     """The counterpart of `run_async`. The function runs on the calling thread, and the requests on the loop thread."""
     workspace = None
     try:

@@ -63,7 +63,7 @@ class BlockingLease:
     def _fence_key(self, key: bytes) -> Fence:
         return self._lease._fence_key(key)
 
-    def __enter__(self) -> "BlockingLease":
+    def __enter__(self) -> BlockingLease:
         self._thread.run(self._lease.__aenter__())
         return self
 

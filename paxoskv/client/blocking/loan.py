@@ -19,7 +19,7 @@ import contextlib
 import socket
 import threading
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxoskv.client.answers import Answered
 from paxoskv.client.nodes.causes import explain
@@ -57,10 +57,7 @@ class Channel(Protocol):
     def close(self) -> None: ...
 
 
-ChannelT = TypeVar("ChannelT", bound=Channel)
-
-
-class LentConnection(Generic[ChannelT]):
+class LentConnection[ChannelT: Channel]:
     """One connection of a loan. Times are the loop's."""
 
     def __init__(self, link: Link, connection: Connection, channel: ChannelT) -> None:
@@ -214,7 +211,7 @@ class LentConnection(Generic[ChannelT]):
             self.connection.in_flight.pop(attempt.identifier)(LOST, _INTERRUPTED.encode(), 0)
 
 
-class Loan(Generic[ChannelT]):
+class Loan[ChannelT: Channel]:
     """The connections that were idle at one moment. It is created on the loop's thread."""
 
     def __init__(

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Coroutine, Generator
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.blocking.loop_thread import LoopThread
@@ -14,10 +14,8 @@ from paxoskv.client.locks.election import Election, Terms, published
 from paxoskv.client.locks.lock import Lock, Semaphore
 from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
 
-T = TypeVar("T")
 
-
-def _run_or_abandon(
+def _run_or_abandon[T](
     thread: LoopThread,
     call: Coroutine[Any, Any, T],
     target: Lock | Election,
@@ -39,7 +37,7 @@ def _run_or_abandon(
         raise
 
 
-def _run_attempt(thread: LoopThread, call: Coroutine[Any, Any, T], target: Lock | Election, attempt: Attempt) -> T:
+def _run_attempt[T](thread: LoopThread, call: Coroutine[Any, Any, T], target: Lock | Election, attempt: Attempt) -> T:
     """Run an `acquire` or a `campaign`. If it raises, it has failed, even if it had succeeded on the loop."""
     try:
         return _run_or_abandon(thread, call, target, attempt, is_open_ended=True)
@@ -164,12 +162,12 @@ class BlockingElection:
         """See `Election.leader`."""
         return self._thread.run(self._election.leader())
 
-    def observe(self) -> "BlockingObserver":
+    def observe(self) -> BlockingObserver:
         """See `Election.observe`. The result is a generator for `for`, and any thread may end it with `close`."""
         return BlockingObserver(BlockingWatch(self._thread, self._thread.client.watch(self.name)))
 
 
-class BlockingObserver(Generator[bytes | None, None, None]):
+class BlockingObserver(Generator[bytes | None]):
     """From `BlockingElection.observe`. It goes on after an interrupt, and any thread may close it."""
 
     def __init__(self, events: BlockingWatch) -> None:

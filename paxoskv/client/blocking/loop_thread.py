@@ -7,7 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from paxoskv.client import client as asynchronous
 from paxoskv.client.answers import Answered
@@ -22,14 +22,13 @@ from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core.errors import BadRequest, ClientClosed
 from paxoskv.wire.net.machine import real_monotonic
 
-T = TypeVar("T")
 Resume = Callable[[Waiter], FirstAttempt]
 """Gives a waiter to an attempt that its caller has sent."""
 USE_EVENT: Final = "paxoskv.blocking_client"
 """The audit event before each use of a blocking client, with which `paxoskv.testing` keeps it out of a simulation."""
 
 
-class _LoopWork(Generic[T]):
+class _LoopWork[T]:
     """Work for the loop thread, during which the calling thread blocks.
 
     `concurrent.futures.Future` could deadlock here: the caller may hold the future's lock when the garbage collector
@@ -224,7 +223,7 @@ class LoopThread(Unpicklable):
         for joiner in self._joiners:
             joiner.set()
 
-    def run(self, coroutine: Coroutine[Any, Any, T], is_open_ended: bool = False) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], is_open_ended: bool = False) -> T:
         """Run a coroutine on the loop, in a copy of the caller's context, and wait for it.
 
         `is_open_ended` marks a wait that other code of the application may have to end, such as one for a lock.
@@ -245,7 +244,7 @@ class LoopThread(Unpicklable):
         """
         return self._run(_Operation(self.client, operands, timeout, resume, report))
 
-    def _run(self, call: _LoopWork[T]) -> T:
+    def _run[T](self, call: _LoopWork[T]) -> T:
         self._calls.add(call)
         try:
             if self.borrower:

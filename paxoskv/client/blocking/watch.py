@@ -12,7 +12,7 @@ from paxoskv.client.watches.watch import Watch, seconds_of_wait
 from paxoskv.core.errors import BadRequest, ClientClosed
 
 
-class BlockingWatch(Generator[Event, None, None]):
+class BlockingWatch(Generator[Event]):
     """A watch, from `BlockingClient.watch()`. See `Watch`. Use it with `for`, and with `with` to close it.
 
     Any thread may use it, and a wait that is interrupted, as by Ctrl-C, loses no event.
@@ -77,7 +77,7 @@ class BlockingWatch(Generator[Event, None, None]):
         """See `Watch.close`."""
         self._watch.close()
 
-    def __enter__(self) -> "BlockingWatch":
+    def __enter__(self) -> BlockingWatch:
         self._thread.run(self._watch.__aenter__())
         return self
 
@@ -86,7 +86,7 @@ class BlockingWatch(Generator[Event, None, None]):
     ) -> None:
         self.close()
 
-    def __iter__(self) -> "BlockingWatch":
+    def __iter__(self) -> BlockingWatch:
         return self
 
     def __next__(self) -> Event:

@@ -103,7 +103,7 @@ class KeyRequest:
 
     value: bytes | None
     deadline: float
-    outcome: "asyncio.Future[int | PaxosKVError]"
+    outcome: asyncio.Future[int | PaxosKVError]
     """A put's version, 1 or 0 for whether a delete found the lease's value, or the error."""
     version: int | None = None
     """The version that a put is to replace, once a read or a conflict has shown it."""
@@ -144,7 +144,7 @@ class LeaseKey:
     """Calls `on_loss` for each loss, and `on_idle` when its task ends."""
 
     def __init__(
-        self, store: LeaseStore, key: bytes, on_loss: Callable[[LeaseLoss], None], on_idle: Callable[["LeaseKey"], None]
+        self, store: LeaseStore, key: bytes, on_loss: Callable[[LeaseLoss], None], on_idle: Callable[[LeaseKey], None]
     ) -> None:
         self.key = key
         self.phase = KeyPhase.IDLE
@@ -231,7 +231,7 @@ class LeaseKey:
                 # A write in flight may still succeed. The lease would then renew a key that no caller knows of.
                 self._enqueue_delete()
 
-    def remove(self) -> "asyncio.Future[int | PaxosKVError]":
+    def remove(self) -> asyncio.Future[int | PaxosKVError]:
         """Stop renewing the key and delete it, after the puts that are already queued."""
         self._standing = Standing.UNWANTED
         return self._enqueue_delete()
@@ -253,7 +253,7 @@ class LeaseKey:
     def _is_removing(self) -> bool:
         return any([request.value is None and not request.outcome.done() for request in self._requests])
 
-    def _enqueue_delete(self) -> "asyncio.Future[int | PaxosKVError]":
+    def _enqueue_delete(self) -> asyncio.Future[int | PaxosKVError]:
         if self._requests and (last := self._requests[-1]).value is None and not last.outcome.done():
             return last.outcome
         return self._enqueue(None, self._store.ttl).outcome  # After that long, the key has expired.
@@ -285,7 +285,7 @@ class LeaseKey:
         self.task = asyncio.create_task(self._run())
         self.task.add_done_callback(self._on_task_done)
 
-    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self.task = None
         if task.cancelled() or task.exception() is not None:
             is_closing = self._store.background.is_closing

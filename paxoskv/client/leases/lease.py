@@ -199,7 +199,7 @@ class Lease(AsyncOnly):
             return False
         return all([removal.done() and not isinstance(removal.result(), PaxosKVError) for removal in removals])
 
-    def _begin_close(self) -> "list[asyncio.Future[int | PaxosKVError]]":
+    def _begin_close(self) -> list[asyncio.Future[int | PaxosKVError]]:
         if self._removals is None:
             if self._keys:
                 self._store.check_loop()
@@ -211,7 +211,7 @@ class Lease(AsyncOnly):
             self._changed.set()
         return self._removals
 
-    async def __aenter__(self) -> "Lease":
+    async def __aenter__(self) -> Lease:
         self._check_open()
         return self
 
@@ -255,7 +255,7 @@ class Lease(AsyncOnly):
             self._sentinel.cancel()
             self._sentinel = None
 
-    def _on_sentinel_done(self, sentinel: "asyncio.Task[object]") -> None:
+    def _on_sentinel_done(self, sentinel: asyncio.Task[object]) -> None:
         if sentinel is self._sentinel:
             self._sentinel = None
             self._changed.set()
@@ -268,9 +268,9 @@ class Lease(AsyncOnly):
         while tasks := self._tasks():
             await asyncio.wait(tasks)
 
-    def _cancel_tasks(self, drain: "asyncio.Task[None]") -> None:
+    def _cancel_tasks(self, drain: asyncio.Task[None]) -> None:
         for task in self._tasks():
             task.cancel()
 
-    def _tasks(self) -> "list[asyncio.Task[None]]":
+    def _tasks(self) -> list[asyncio.Task[None]]:
         return [each.task for each in self._keys.values() if each.task is not None]

@@ -11,26 +11,21 @@ A task that a caller starts inherits its context. Such a helper may release the 
 started. Once it has ended, what it has acquired belongs to that block, or to the caller after whose failed attempt it
 was started. The end of a job in a thread pool cannot be seen reliably, so a lock that such a job leaves behind stays.
 
-The caller is whoever calls the method, not whoever runs the coroutine: `asyncio.wait_for` on Python 3.11, `shield` and
-`create_task` run it in another task. So the methods are plain functions that identify the caller and return a
-coroutine. An attempt counts as failed until it has succeeded, because it may be cancelled before it starts.
+The caller is whoever calls the method, not whoever runs the coroutine: `shield` and `create_task` run it in another
+task. So the methods are plain functions that identify the caller and return a coroutine.
+An attempt counts as failed until it has succeeded, because it may be cancelled before it starts.
 
 The blocking client uses this class from its callers' threads. It takes no locks, because a signal handler may release.
 """
 
 import asyncio
-import inspect
-import sys
 import threading
 import weakref
-from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxoskv.client.mistakes import log_mistake
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _Thread:
@@ -44,8 +39,8 @@ class _Thread:
 # job's failure over to the next job that `asyncio.to_thread` gives to the same thread.
 _THREAD: Final[ContextVar[_Thread | None]] = ContextVar("paxoskv lock caller", default=None)
 # These are weak, because a context outlives the locks that it has used.
-_BLOCKS: Final["ContextVar[tuple[weakref.ref[Block], ...]]"] = ContextVar("paxoskv lock blocks", default=())
-_LAST_ATTEMPT: Final["ContextVar[weakref.ref[Attempt] | None]"] = ContextVar("paxoskv lock attempt", default=None)
+_BLOCKS: Final[ContextVar[tuple[weakref.ref[Block], ...]]] = ContextVar("paxoskv lock blocks", default=())
+_LAST_ATTEMPT: Final[ContextVar[weakref.ref[Attempt] | None]] = ContextVar("paxoskv lock attempt", default=None)
 
 Caller = asyncio.Task[Any] | _Thread
 
@@ -59,15 +54,6 @@ def current_caller() -> Caller:
     if thread is None or thread.ident != threading.get_ident():  # A thread may have a copy of another one's context.
         _THREAD.set(thread := _Thread())
     return thread
-
-
-def returns_coroutine(method: F) -> F:
-    """Mark a plain method as a coroutine function, for tools such as `unittest.mock.create_autospec`."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(method)
-    else:
-        method._is_coroutine = asyncio.coroutines._is_coroutine  # type: ignore[attr-defined]
-    return method
 
 
 class Attempt:

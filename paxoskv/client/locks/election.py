@@ -1,13 +1,14 @@
 """Leader election: a lock whose holder publishes a value."""
 
 import asyncio
+import inspect
 from collections.abc import AsyncGenerator, Coroutine
 from typing import Any
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.acquisition import LockStore, label_of
-from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller, returns_coroutine
+from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller
 from paxoskv.client.locks.lock import Lock
 from paxoskv.client.store import Event, EventStream
 from paxoskv.core.errors import BadRequest, LockTimeout
@@ -37,7 +38,7 @@ class Election:
         """Whether this candidate leads, by this process's clock."""
         return self._term is not None and self._term.held
 
-    @returns_coroutine
+    @inspect.markcoroutinefunction
     def campaign(self, value: Data = b"", *, timeout: Seconds | None = None) -> Coroutine[Any, Any, Lock]:
         """Wait until this candidate is elected, and publish a value. Cancelling the call withdraws the candidate.
 
@@ -69,7 +70,7 @@ class Election:
         self._callers.record_success(attempt)
         return term
 
-    @returns_coroutine
+    @inspect.markcoroutinefunction
     def resign(self) -> Coroutine[Any, Any, None]:
         """End this candidate's term or campaign, if any. Like `Lock.release()`, this raises nothing in an outage.
 
@@ -113,7 +114,7 @@ class Election:
         """
         return published((await self._store.get(self.name)).value)
 
-    def observe(self) -> "Observer":
+    def observe(self) -> Observer:
         """Follow who leads. Short terms may be skipped.
 
         The result is an async generator for `async for`, which `aclose` ends. It is built on a `Watch`, so it waits out
@@ -137,7 +138,7 @@ class Terms:
         return event.value != last
 
 
-class Observer(AsyncGenerator[bytes | None, None]):
+class Observer(AsyncGenerator[bytes | None]):
     """The iterator of `Election.observe`. Unlike a generator, it stays usable after a wait has been cancelled."""
 
     def __init__(self, events: EventStream) -> None:

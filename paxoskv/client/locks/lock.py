@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import inspect
 import math
 from collections.abc import Coroutine
 from types import TracebackType
@@ -10,7 +11,7 @@ from typing import Any, Final, Self
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.acquisition import Acquisition, AcquisitionPhase, LockStore, is_foreign
-from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller, returns_coroutine
+from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller
 from paxoskv.client.mistakes import AsyncOnly, log_mistake
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, PaxosKVError, Unavailable
@@ -89,7 +90,7 @@ class Lock(AsyncOnly):
     def _is_in_use(self) -> bool:
         return self._acquisition is not None and not self._acquisition.is_ended
 
-    @returns_coroutine
+    @inspect.markcoroutinefunction
     def acquire(self) -> Coroutine[Any, Any, int]:
         """Wait for the lock, for at most the `timeout` that it was created with.
 
@@ -205,7 +206,7 @@ class Lock(AsyncOnly):
             await self._acquisition.wait_ended(None if timeout is None else as_seconds(timeout))
         return not self.held
 
-    @returns_coroutine
+    @inspect.markcoroutinefunction
     def release(self) -> Coroutine[Any, Any, bool]:
         """Give up the lock, or the wait for it. Releasing a lock that is not held is not an error.
 

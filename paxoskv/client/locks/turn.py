@@ -216,7 +216,7 @@ class Turn:
         try:
             async with asyncio.timeout(queue_patience_s(self._router.slow_write_s())):
                 return (await link.call(QUEUE_CALL, ask, Place, fails_over=True)).is_first
-        except (TimeoutError, PaxosKVError):
+        except TimeoutError, PaxosKVError:
             return True
 
 

@@ -28,7 +28,7 @@ class Credentials:
     """Whether the client only reads the status, for which even a node at its connection limit admits it."""
 
     @classmethod
-    def resolve(cls, tls: Tls = None, user: str | None = None, password: str | None = None) -> "Credentials":
+    def resolve(cls, tls: Tls = None, user: str | None = None, password: str | None = None) -> Credentials:
         """Build credentials, and take each argument that is None from the environment.
 
         Raises BadRequest, or ConfigurationError for a bad CA file.

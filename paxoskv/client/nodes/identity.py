@@ -22,7 +22,7 @@ class ClusterPin:
         self._legacy: weakref.WeakSet[Connection] = weakref.WeakSet()
         """Connections to nodes that predate cluster ids. They are trusted by name until an id is pinned."""
 
-    def inherit(self, parent: "ClusterPin") -> None:
+    def inherit(self, parent: ClusterPin) -> None:
         """Pin the same cluster as another client."""
         self.cluster_id, self._name, self._source = parent.cluster_id, parent._name, parent._source
 

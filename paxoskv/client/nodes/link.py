@@ -9,7 +9,7 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxoskv.client.nodes import dialing
 from paxoskv.client.nodes.causes import Cause, NoAnswer, Unserved, cause_of, explain
@@ -34,8 +34,6 @@ from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.net.names import Name
-
-T = TypeVar("T")
 
 CONNECT_S: Final = 2.0
 """The limit for each round trip of a connection attempt."""
@@ -436,13 +434,13 @@ class Link:
         if connection is not None and self.has_room and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:
             self.wake_next()
 
-    async def call(self, name: str, request: object, result_type: type[T], fails_over: bool) -> T:
+    async def call[T](self, name: str, request: object, result_type: type[T], fails_over: bool) -> T:
         """Run a named call. With `fails_over`, raise NotReached if the node stays silent."""
         connection = self._serving_connection()
         self.health.watch(connection)
         return await connection.call(name, request, result_type, fails_over)
 
-    async def stand_by(self, name: str, request: object, result_type: type[T]) -> T:
+    async def stand_by[T](self, name: str, request: object, result_type: type[T]) -> T:
         """Run a named call that only backs up one on another node, and so is not worth probes.
 
         If other requests find the node silent, it raises NotReached. Otherwise only the caller's timeout ends the wait.
@@ -477,7 +475,7 @@ class Link:
             if asked is None and self.reason:
                 return self._down(self.reason, self.cause)
             return self._down(f"no answer within {seconds:g} s", "unreachable")
-        except (AuthenticationFailed, PermissionDenied):
+        except AuthenticationFailed, PermissionDenied:
             raise
         except PaxosKVError as error:
             return self._down(str(error), cause_of(error))
@@ -503,6 +501,6 @@ def node_timeout_ms(seconds: float) -> int:
     return int((seconds - margin) * 1000) or 1
 
 
-def _resolve(future: asyncio.Future[T], result: T) -> None:
+def _resolve[T](future: asyncio.Future[T], result: T) -> None:
     if not future.done():
         future.set_result(result)

@@ -109,7 +109,7 @@ class Router:
         """Set permanently if the endpoints turn out to span clusters before the first request."""
         self._has_inherited = False
 
-    def inherit(self, parent: "Router") -> None:
+    def inherit(self, parent: Router) -> None:
         """In a forked child, before `start`: copy the parent's discovered addresses, if the parent depends on them.
 
         The endpoints may all be out of date by now. The addresses are valid only for the parent's cluster.

@@ -106,7 +106,7 @@ class Topology:
         """Return the link to the new address of an endpoint's node, or the endpoint if the node has not moved."""
         return self._successors.get(endpoint, endpoint)
 
-    def inherit(self, parent: "Topology") -> None:
+    def inherit(self, parent: Topology) -> None:
         """Start from what another client with the same endpoints knows."""
         self._placement, self._book = parent._placement, copy.copy(parent._book)
         for own, other in zip(self.endpoints, parent.endpoints, strict=True):

@@ -2,15 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Container
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.policy import State
 from paxoskv.client.requests.failover import Failover
 from paxoskv.core.errors import NotReached, OutcomeUnknown, Overloaded, PaxosKVError, ShuttingDown, Unavailable
-
-ResultT = TypeVar("ResultT")
 
 _BACKOFF_S_MAX: Final = 0.1
 
@@ -24,7 +22,7 @@ class RpcClient(Protocol):
     def _start(self) -> asyncio.AbstractEventLoop: ...
 
 
-async def call(
+async def call[ResultT](
     kv: RpcClient,
     name: str,
     request: object,
@@ -59,7 +57,7 @@ async def call(
         raise
 
 
-async def _repeat(
+async def _repeat[ResultT](
     kv: RpcClient,
     name: str,
     request: object,

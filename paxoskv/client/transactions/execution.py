@@ -226,7 +226,7 @@ def decode_answer(request: Request, status: int, encoded: bytes) -> Answer | Non
     """Return the answer, or None if it does not fit the request."""
     try:
         answer = transaction.decode_answer(encoded)
-    except (msgspec.DecodeError, TypeError):
+    except msgspec.DecodeError, TypeError:
         return None
     if answer.has_failed_check:
         fits = status == CONDITION_FAILED and bool(request.checks) and answer.failed is None and not answer.results

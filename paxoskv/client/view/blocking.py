@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Mapping
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.blocking.lease import BlockingLease
@@ -20,9 +20,6 @@ from paxoskv.client.view.scope import Scope, Updater, ViewEntry, ViewItem
 from paxoskv.client.view.transactions import BlockingViewAtomic, BlockingViewTransaction
 from paxoskv.client.view.watches import WatchEvents
 from paxoskv.core.errors import PaxosKVError
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 class _Client(Protocol):
@@ -71,8 +68,8 @@ class _Client(Protocol):
         keys_only: bool,
         limit: int | None,
         timeout: Seconds | None,
-    ) -> Generator[Found[Any], None, None]: ...
-    def transact(
+    ) -> Generator[Found[Any]]: ...
+    def transact[T](
         self,
         function: Callable[[BlockingTransaction], T],
         *,
@@ -89,7 +86,7 @@ class _Client(Protocol):
     def lease(self, ttl: Seconds) -> BlockingLease: ...
 
 
-class BlockingViewLease(LeaseKeys[V, BlockingLease]):
+class BlockingViewLease[V](LeaseKeys[V, BlockingLease]):
     """From `BlockingView.lease()`. See `ViewLease`. Leaving `with` closes it."""
 
     def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:
@@ -116,7 +113,7 @@ class BlockingViewLease(LeaseKeys[V, BlockingLease]):
         self.close()
 
 
-class BlockingViewWatch(WatchEvents[V, BlockingWatch]):
+class BlockingViewWatch[V](WatchEvents[V, BlockingWatch]):
     """From `BlockingView.watch()`. See `ViewWatch`. Use it with `with` and `for`, in one thread at a time."""
 
     def next(self, timeout: Seconds | None = None) -> ViewItem[V | None] | None:
@@ -142,7 +139,7 @@ class BlockingViewWatch(WatchEvents[V, BlockingWatch]):
         self.close()
 
 
-class BlockingView(Generic[V]):
+class BlockingView[V]:
     """From `BlockingClient.view()`. See `View`."""
 
     def __init__(self, client: _Client, scope: Scope[V]) -> None:
@@ -153,7 +150,7 @@ class BlockingView(Generic[V]):
         """See `View.key`."""
         return self._scope.key(key)
 
-    def view(self, prefix: Data, codec: Codec[T]) -> "BlockingView[T]":
+    def view[T](self, prefix: Data, codec: Codec[T]) -> BlockingView[T]:
         """See `View.view`."""
         return BlockingView(self._client, Scope(self.key(prefix), codec))
 
@@ -215,7 +212,7 @@ class BlockingView(Generic[V]):
         end: Data | None = None,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> Generator[ViewItem[V], None, None]:
+    ) -> Generator[ViewItem[V]]:
         """See `View.scan`."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=False, limit=limit, timeout=timeout)
@@ -231,7 +228,7 @@ class BlockingView(Generic[V]):
         end: Data | None = None,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> Generator[str, None, None]:
+    ) -> Generator[str]:
         """See `View.scan_keys`."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=True, limit=limit, timeout=timeout)
@@ -242,7 +239,9 @@ class BlockingView(Generic[V]):
     def get_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[ViewEntry[V] | PaxosKVError]:
         """See `View.get_many`."""
         stored = self._scope.keys(keys)
-        return list(map(self._scope.entry_or_error, stored, self._client.get_many(stored, timeout=timeout)))
+        return list(
+            map(self._scope.entry_or_error, stored, self._client.get_many(stored, timeout=timeout), strict=False)
+        )
 
     def put_many(
         self,
@@ -266,13 +265,13 @@ class BlockingView(Generic[V]):
     def snapshot(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[ViewEntry[V]]:
         """See `View.snapshot`."""
         stored = self._scope.keys(keys)
-        return list(map(self._scope.entry, stored, self._client.snapshot(stored, timeout=timeout)))
+        return list(map(self._scope.entry, stored, self._client.snapshot(stored, timeout=timeout), strict=False))
 
     def atomic(self) -> BlockingViewAtomic[V]:
         """See `View.atomic`."""
         return BlockingViewAtomic(self._scope, self._client.atomic())
 
-    def transact(
+    def transact[T](
         self,
         function: Callable[[BlockingViewTransaction[V]], T],
         *,

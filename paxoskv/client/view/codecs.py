@@ -1,13 +1,11 @@
 """Conversions between an application's values and stored bytes."""
 
-from typing import Any, Generic, NoReturn, Protocol, TypeVar, overload
+from typing import Any, NoReturn, Protocol, overload
 
 import msgspec
 
-V = TypeVar("V")
 
-
-class Codec(Protocol[V]):
+class Codec[V](Protocol):
     """Converts the values of a `View`. Any object with these two methods is a codec."""
 
     def encode(self, value: V, /) -> bytes:
@@ -55,7 +53,7 @@ def _refuse(value: object) -> NoReturn:
     raise TypeError(f"msgspec does not support {type(value).__name__}; use a dataclass, or write a codec of your own")
 
 
-class _MsgspecCodec(Generic[V]):
+class _MsgspecCodec[V]:
     def __init__(self, encoder: Any, decoder: Any) -> None:
         self._encode, self._decode, self._is_typed = encoder.encode, decoder.decode, decoder.type is not Any
 
@@ -74,7 +72,7 @@ class _MsgspecCodec(Generic[V]):
         return value
 
 
-class JsonCodec(_MsgspecCodec[V]):
+class JsonCodec[V](_MsgspecCodec[V]):
     """Stores values as JSON, with msgspec. A value that does not fit the type is refused when it is written or read.
 
     Args:
@@ -85,13 +83,13 @@ class JsonCodec(_MsgspecCodec[V]):
     def __init__(self, type: type[V]) -> None: ...
 
     @overload
-    def __init__(self: "JsonCodec[Any]", type: Any = Any) -> None: ...
+    def __init__(self: JsonCodec[Any], type: Any = Any) -> None: ...
 
     def __init__(self, type: Any = Any) -> None:
         super().__init__(msgspec.json.Encoder(enc_hook=_refuse), msgspec.json.Decoder(type))
 
 
-class MsgpackCodec(_MsgspecCodec[V]):
+class MsgpackCodec[V](_MsgspecCodec[V]):
     """Like `JsonCodec`, but stores MessagePack, which is smaller. `View.incr()` refuses it.
 
     Args:
@@ -102,7 +100,7 @@ class MsgpackCodec(_MsgspecCodec[V]):
     def __init__(self, type: type[V]) -> None: ...
 
     @overload
-    def __init__(self: "MsgpackCodec[Any]", type: Any = Any) -> None: ...
+    def __init__(self: MsgpackCodec[Any], type: Any = Any) -> None: ...
 
     def __init__(self, type: Any = Any) -> None:
         super().__init__(msgspec.msgpack.Encoder(enc_hook=_refuse), msgspec.msgpack.Decoder(type))

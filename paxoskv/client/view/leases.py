@@ -1,6 +1,6 @@
 """Leases, as a view sees them."""
 
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.fence import Fence
@@ -8,8 +8,6 @@ from paxoskv.client.leases.lease import Lease
 from paxoskv.client.leases.loss import LeaseLoss
 from paxoskv.client.mistakes import AsyncOnly
 from paxoskv.client.view.scope import Scope
-
-V = TypeVar("V")
 
 
 class _Source(Protocol):
@@ -21,10 +19,7 @@ class _Source(Protocol):
     def _fence_key(self, key: bytes) -> Fence: ...
 
 
-Source = TypeVar("Source", bound=_Source)
-
-
-class LeaseKeys(Generic[V, Source]):
+class LeaseKeys[V, Source: _Source]:
     """The part of a lease that both clients share."""
 
     def __init__(self, scope: Scope[V], lease: Source) -> None:
@@ -44,7 +39,7 @@ class LeaseKeys(Generic[V, Source]):
         return self._lease._fence_key(self._scope.key(key))
 
 
-class ViewLease(LeaseKeys[V, Lease], AsyncOnly):
+class ViewLease[V](LeaseKeys[V, Lease], AsyncOnly):
     """A `Lease` with a view's keys and values, from `View.lease()`. Leaving `async with` closes it."""
 
     async def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:

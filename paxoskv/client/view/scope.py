@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sized
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxoskv.client import bulk
 from paxoskv.client.arguments import Data, bytes_of, key_text
@@ -11,12 +11,9 @@ from paxoskv.client.results import Entry
 from paxoskv.client.view.codecs import Codec, MsgpackCodec
 from paxoskv.core.errors import BadRequest, DecodeError, PaxosKVError
 
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
-
 
 @warns_if_compared_with_value
-class ViewEntry(NamedTuple, Generic[V_co]):
+class ViewEntry[V_co](NamedTuple):
     """A key's state in a `View`. Like an `Entry`, it is false if the key is absent.
 
     Attributes:
@@ -31,7 +28,7 @@ class ViewEntry(NamedTuple, Generic[V_co]):
         return self.version != 0
 
 
-class ViewItem(NamedTuple, Generic[V_co]):
+class ViewItem[V_co](NamedTuple):
     """One result of `View.scan()`, or one event of a `ViewWatch`.
 
     Attributes:
@@ -52,7 +49,7 @@ def _name_of(key: Data, what: str) -> bytes:
         return bytes_of(key, what)  # Raises the usual error.
 
 
-class Scope(Generic[V]):
+class Scope[V]:
     """Does no I/O. Every `key` argument is relative to the prefix."""
 
     def __init__(self, prefix: Data, codec: Codec[V]) -> None:
@@ -130,7 +127,7 @@ class Scope(Generic[V]):
         return ViewItem(self.name(stored_key), self.decode(stored_key, data), version)
 
 
-class Updater(Generic[V]):
+class Updater[V]:
     """Keeps the value that the function last returned, because decoding it again could fail after the write."""
 
     def __init__(self, scope: Scope[V], key: Data, function: Callable[[V | None], V | None]) -> None:

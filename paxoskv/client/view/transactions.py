@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Awaitable
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.fence import Holder, KeysHolder
@@ -12,12 +12,9 @@ from paxoskv.client.transactions.workspace import BlockingTransaction, Transacti
 from paxoskv.client.view.scope import Scope
 from paxoskv.core.errors import BadRequest
 
-V = TypeVar("V")
-Builder = TypeVar("Builder", Atomic, BlockingAtomic)
 
-
-class _Writes(Generic[V]):
-    def __init__(self, scope: Scope[V], tx: "Transaction | BlockingTransaction | _Writes[Any]") -> None:
+class _Writes[V]:
+    def __init__(self, scope: Scope[V], tx: Transaction | BlockingTransaction | _Writes[Any]) -> None:
         if not isinstance(tx, Transaction | BlockingTransaction | _Writes):
             raise BadRequest(f"give the transaction that transact passes to its function, not {type(tx).__name__}")
         self._scope = scope
@@ -42,7 +39,7 @@ class _Writes(Generic[V]):
         return get(found) if inspect.isawaitable(found) else self._scope.decode(stored_key, found)
 
 
-class ViewTransaction(_Writes[V]):
+class ViewTransaction[V](_Writes[V]):
     """A `Transaction` with a view's keys and values, from `View.transact()` or `View.within()`."""
 
     def get(self, key: Data) -> Awaitable[V | None]:
@@ -51,7 +48,7 @@ class ViewTransaction(_Writes[V]):
         return found
 
 
-class BlockingViewTransaction(_Writes[V]):
+class BlockingViewTransaction[V](_Writes[V]):
     """The argument of a plain function in `BlockingView.transact()` or `View.transact()`. See `ViewTransaction`."""
 
     def get(self, key: Data) -> V | None:
@@ -60,7 +57,7 @@ class BlockingViewTransaction(_Writes[V]):
         return found
 
 
-class _Actions(Generic[V, Builder]):
+class _Actions[V, Builder: (Atomic, BlockingAtomic)]:
     """Has no action that returns a stored value, because decoding that could fail after the commit."""
 
     def __init__(self, scope: Scope[V], builder: Builder) -> None:
@@ -111,7 +108,7 @@ class _Actions(Generic[V, Builder]):
         return self
 
 
-class ViewAtomic(_Actions[V, Atomic]):
+class ViewAtomic[V](_Actions[V, Atomic]):
     """An `Atomic` with a view's keys and values, from `View.atomic()`. To read as well, use `View.transact()`."""
 
     async def commit(self, *, timeout: Seconds | None = None) -> list[ActionResult]:
@@ -119,7 +116,7 @@ class ViewAtomic(_Actions[V, Atomic]):
         return await self._builder.commit(timeout=timeout)
 
 
-class BlockingViewAtomic(_Actions[V, BlockingAtomic]):
+class BlockingViewAtomic[V](_Actions[V, BlockingAtomic]):
     """From `BlockingView.atomic()`. See `ViewAtomic`."""
 
     def commit(self, *, timeout: Seconds | None = None) -> list[ActionResult]:

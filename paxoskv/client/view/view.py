@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.fence import Holder
@@ -20,9 +20,6 @@ from paxoskv.client.view.transactions import BlockingViewTransaction, ViewAtomic
 from paxoskv.client.view.watches import ViewWatch
 from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import PaxosKVError
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 class _Client(Protocol):
@@ -71,8 +68,8 @@ class _Client(Protocol):
         keys_only: bool,
         limit: int | None,
         timeout: Seconds | None,
-    ) -> AsyncGenerator[Found[Any], None]: ...
-    async def transact(
+    ) -> AsyncGenerator[Found[Any]]: ...
+    async def transact[T](
         self,
         function: Callable[[Transaction], Awaitable[T]],
         *,
@@ -89,7 +86,7 @@ class _Client(Protocol):
     def lease(self, ttl: Seconds) -> Lease: ...
 
 
-class View(Generic[V]):
+class View[V]:
     """A client's keys under a prefix, with values of one type, from `Client.view()`. It needs no closing.
 
     Each method calls the client's method of the same name, with the same arguments. It adds the prefix to keys, and
@@ -117,7 +114,7 @@ class View(Generic[V]):
         """
         return self._scope.key(key)
 
-    def view(self, prefix: Data, codec: Codec[T]) -> "View[T]":
+    def view[T](self, prefix: Data, codec: Codec[T]) -> View[T]:
         """See `Client.view`. The prefix is appended to this view's, and the codec is required."""
         return View(self._client, Scope(self.key(prefix), codec))
 
@@ -185,7 +182,7 @@ class View(Generic[V]):
         end: Data | None = None,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> AsyncGenerator[ViewItem[V], None]:
+    ) -> AsyncGenerator[ViewItem[V]]:
         """See `Client.scan`. Give the prefix and bounds without the view's prefix. For `keys_only`, see below."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=False, limit=limit, timeout=timeout)
@@ -201,7 +198,7 @@ class View(Generic[V]):
         end: Data | None = None,
         limit: int | None = None,
         timeout: Seconds | None = None,
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         """Like `scan()`, but yield only the keys, without fetching the values."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=True, limit=limit, timeout=timeout)
@@ -214,7 +211,9 @@ class View(Generic[V]):
     ) -> list[ViewEntry[V] | PaxosKVError]:
         """See `Client.get_many`. A `DecodeError` is returned too, not raised."""
         stored = self._scope.keys(keys)
-        return list(map(self._scope.entry_or_error, stored, await self._client.get_many(stored, timeout=timeout)))
+        return list(
+            map(self._scope.entry_or_error, stored, await self._client.get_many(stored, timeout=timeout), strict=False)
+        )
 
     async def put_many(
         self,
@@ -238,14 +237,14 @@ class View(Generic[V]):
     async def snapshot(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[ViewEntry[V]]:
         """See `Client.snapshot`."""
         stored = self._scope.keys(keys)
-        return list(map(self._scope.entry, stored, await self._client.snapshot(stored, timeout=timeout)))
+        return list(map(self._scope.entry, stored, await self._client.snapshot(stored, timeout=timeout), strict=False))
 
     def atomic(self) -> ViewAtomic[V]:
         """See `Client.atomic`."""
         return ViewAtomic(self._scope, self._client.atomic())
 
     @overload
-    async def transact(
+    async def transact[T](
         self,
         function: Callable[[ViewTransaction[V]], Awaitable[T]],
         *,
@@ -256,7 +255,7 @@ class View(Generic[V]):
     ) -> T: ...
 
     @overload
-    async def transact(
+    async def transact[T](
         self,
         function: Callable[[BlockingViewTransaction[V]], T],
         *,

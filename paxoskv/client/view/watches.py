@@ -1,7 +1,7 @@
 """Watches, as a view sees them."""
 
 from collections import deque
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from paxoskv.client.arguments import Seconds
 from paxoskv.client.mistakes import AsyncOnly
@@ -9,8 +9,6 @@ from paxoskv.client.store import Event
 from paxoskv.client.view.scope import Scope, ViewItem
 from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import DecodeError
-
-V = TypeVar("V")
 
 
 class _Source(Protocol):
@@ -29,10 +27,7 @@ class _Source(Protocol):
     def close(self) -> None: ...
 
 
-Source = TypeVar("Source", bound=_Source)
-
-
-class WatchEvents(Generic[V, Source]):
+class WatchEvents[V, Source: _Source]:
     """The part of a watch that both clients share."""
 
     def __init__(self, scope: Scope[V], watch: Source) -> None:
@@ -86,7 +81,7 @@ class WatchEvents(Generic[V, Source]):
         return items
 
 
-class ViewWatch(WatchEvents[V, Watch], AsyncOnly):
+class ViewWatch[V](WatchEvents[V, Watch], AsyncOnly):
     """A `Watch` that yields each `ViewItem`, from `View.watch()`. Use it with `async with` and `async for`.
 
     A value that cannot be decoded raises `DecodeError` in place of its event. The watch goes on, and loses no other.

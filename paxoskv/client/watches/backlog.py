@@ -79,7 +79,7 @@ class Backlog:
         versions = self._view.versions
         return sum([version != versions.get(key, 0) for key, _, version, _ in batch.items])
 
-    def postpone_differences(self, other: "Backlog") -> None:
+    def postpone_differences(self, other: Backlog) -> None:
         """Postpone the keys whose states differ from another watch's. Neither may have any event left."""
         mine, theirs = [each._delivered if each._skips_renewals else each._view.versions for each in (self, other)]
         if mine != theirs:

@@ -70,7 +70,7 @@ class Member(Protocol):
 class Shared:
     """What the watches of one client have in common."""
 
-    subscriptions: dict[Topic, "Subscription"] = field(default_factory=dict)
+    subscriptions: dict[Topic, Subscription] = field(default_factory=dict)
     """For each topic, the subscription that its watches move to."""
     reads: UnsentReads = field(default_factory=dict)
 
@@ -92,7 +92,7 @@ class Subscription:
         self._value_bytes = 0
         self._standby = Standby(owner, self.polls, self.members)
 
-    def find_another(self, member: Member) -> tuple["Subscription", Member] | None:
+    def find_another(self, member: Member) -> tuple[Subscription, Member] | None:
         """Return the subscription that a member should move to now, if any, and a member that is in step there."""
         other = self._shared.subscriptions.get(self._topic)
         if other is self or not member.is_in_step:

@@ -16,7 +16,7 @@ from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.wire.net.machine import current_machine
 
 
-class Watch(AsyncGenerator[Event, None], AsyncOnly):
+class Watch(AsyncGenerator[Event], AsyncOnly):
     """The state of a key or prefix and then its changes, from `Client.watch()`. `async for` yields each `Event`.
 
     A watch begins with the *first state*: one event for a watched key, even an absent one, or one for each key that
@@ -126,7 +126,7 @@ class Watch(AsyncGenerator[Event, None], AsyncOnly):
         if hasattr(self, "_reader"):  # Missing in a deep copy that has failed.
             self.close()
 
-    async def __aenter__(self) -> "Watch":
+    async def __aenter__(self) -> Watch:
         self._start()
         return self
 
@@ -135,7 +135,7 @@ class Watch(AsyncGenerator[Event, None], AsyncOnly):
     ) -> None:
         await self.aclose()
 
-    def __aiter__(self) -> "Watch":
+    def __aiter__(self) -> Watch:
         return self
 
     async def __anext__(self) -> Event:

@@ -95,7 +95,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
     """Where clients send a key: to its replica set's preferred node, or with SPREAD to its home. It affects no vote."""
 
     @classmethod
-    def initial(cls, members: Iterable[Member], replicas: int = 0, config_epoch: int = 0) -> "ClusterMap":
+    def initial(cls, members: Iterable[Member], replicas: int = 0, config_epoch: int = 0) -> ClusterMap:
         """Return the map of a new cluster."""
         ordered = tuple(sorted(members, key=lambda member: member.id))
         slots = _layout(ordered, replicas, [()] * SLOTS)
@@ -103,12 +103,12 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         return cls(0, ordered, replicas, tuple(ranges), ordered[-1].id, config_epoch=config_epoch)
 
     @classmethod
-    def of(cls, ids: Iterable[int], replicas: int = 0) -> "ClusterMap":
+    def of(cls, ids: Iterable[int], replicas: int = 0) -> ClusterMap:
         """Return the initial map of nodes that have no addresses, as in a simulation."""
         return cls.initial(map(Member, ids), replicas)
 
     @classmethod
-    def decode(cls, encoded: bytes) -> "ClusterMap":
+    def decode(cls, encoded: bytes) -> ClusterMap:
         """Parse and validate an encoded map. Raises ValueError."""
         try:
             decoded = msgspec.msgpack.decode(encoded, type=cls)
@@ -160,7 +160,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         """Whether a move is in progress, and this is its staged or its joint epoch."""
         return self.move is not None and (self.move.staged_at or self.epoch) <= epoch <= self.joint_epoch
 
-    def in_force(self) -> "ClusterMap":
+    def in_force(self) -> ClusterMap:
         """Return a view whose ranges list only the replicas that vote now. It must not be stored or proposed."""
         return replace(self, ranges=self.abort_move().ranges) if self.is_staged else self
 
@@ -197,7 +197,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         lists = [[zones[node] for node in each.new] for each in self.ranges]
         return sorted({zone for names in lists for zone in names if zone and names.count(zone) > 1})
 
-    def begin_move(self, members: Iterable[Member], replicas: int) -> "ClusterMap":
+    def begin_move(self, members: Iterable[Member], replicas: int) -> ClusterMap:
         """Return the joint map that leads to these members and this replication factor. Raises ValueError.
 
         Changed addresses and zones take effect at once. With the present members and factor, no data moves.
@@ -234,7 +234,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
             move=Move(joining, tuple([node for node in self.ids if node not in target]), replicas),
         )
 
-    def stage_move(self) -> "ClusterMap":
+    def stage_move(self) -> ClusterMap:
         """Return the staged map to propose in place of this result of `begin_move`."""
         assert self.move is not None
         # The new replicas enter an epoch later, so that until then they hold no slots (M8).
@@ -243,22 +243,22 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         ]
         return replace(self, ranges=tuple(ranges), move=replace(self.move, staged_at=self.epoch))
 
-    def activate_move(self) -> "ClusterMap":
+    def activate_move(self) -> ClusterMap:
         """Return the joint map that follows this staged one. It is safe at any time, like `begin_move`."""
         assert self.is_staged
         return replace(self, epoch=self.epoch + 1)
 
-    def finish_move(self) -> "ClusterMap":
+    def finish_move(self) -> ClusterMap:
         """Return the stable map with the new replicas. Only an engine may propose it, once they have the data."""
         assert self.move is not None
         return self._settle([each.new for each in self.ranges], self.move.leaving, self.move.replicas)
 
-    def abort_move(self) -> "ClusterMap":
+    def abort_move(self) -> ClusterMap:
         """Return the stable map with the old replicas. It may be proposed at any time."""
         assert self.move is not None
         return self._settle([each.old for each in self.ranges], self.move.joining, self.replicas)
 
-    def _settle(self, sets: list[Nodes], removed: Nodes, replicas: int) -> "ClusterMap":
+    def _settle(self, sets: list[Nodes], removed: Nodes, replicas: int) -> ClusterMap:
         ranges = [self._derive(each, each.start, nodes, nodes) for each, nodes in zip(self.ranges, sets, strict=True)]
         return replace(
             self,

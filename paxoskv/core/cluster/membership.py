@@ -66,12 +66,12 @@ class Membership:
         return self.joining and not self.voters and self.file_epoch > 1
 
     @classmethod
-    def of_new_disk(cls, identity: Identity) -> "Membership":
+    def of_new_disk(cls, identity: Identity) -> Membership:
         """Return the state of an empty data directory, whose peers will tell whether the cluster is new."""
         return cls(identity.file_epoch, identity.nodes, (), founding=True, joining=True)
 
     @classmethod
-    def from_metadata(cls, metadata: Mapping[str, Any]) -> "Membership":
+    def from_metadata(cls, metadata: Mapping[str, Any]) -> Membership:
         """Parse stored metadata. Raises ValueError."""
         return cls(
             metadata["epoch"],
@@ -106,35 +106,35 @@ class Membership:
             )
         return None
 
-    def with_file(self, identity: Identity) -> "Membership":
+    def with_file(self, identity: Identity) -> Membership:
         """Return the membership at startup. Only a node that has met no voter takes its list from the file (N1)."""
         if self.joining and not self.voters:
             return replace(self, file_epoch=identity.file_epoch, nodes=identity.nodes)
         return self
 
-    def with_file_epoch(self, file_epoch: int) -> "Membership":
+    def with_file_epoch(self, file_epoch: int) -> Membership:
         """Return the membership after the cluster has applied a cluster.toml with this file epoch."""
         return replace(self, file_epoch=max(self.file_epoch, file_epoch))
 
-    def relisted(self, nodes: tuple[int, ...], first_map: bytes, source: int) -> "Membership":
+    def relisted(self, nodes: tuple[int, ...], first_map: bytes, source: int) -> Membership:
         """Return the membership with the node list of the voter `source` (N6, N7)."""
         voters = tuple(sorted({source, *self.voters}))
         return replace(self, nodes=nodes, voters=voters, founding=False, first_map=b"" if self.joining else first_map)
 
-    def joined(self, founding: bool) -> "Membership":
+    def joined(self, founding: bool) -> Membership:
         """Return the membership after this node has become a voter."""
         return replace(self, founding=founding, joining=False)
 
-    def pin(self, first_map: bytes) -> "Membership":
+    def pin(self, first_map: bytes) -> Membership:
         """Return the membership with its first map stored."""
         return self if self.pinned else replace(self, first_map=first_map)
 
-    def admitted(self, first_map: bytes, founders: tuple[int, ...], disk: str = "") -> "Membership":
+    def admitted(self, first_map: bytes, founders: tuple[int, ...], disk: str = "") -> Membership:
         """Return the membership of a voter that takes its first map from a running cluster."""
         if self.pinned:
             return self
         return Membership(self.file_epoch, founders, self.voters, False, False, first_map, disk)
 
-    def with_voter(self, voter: int) -> "Membership":
+    def with_voter(self, voter: int) -> Membership:
         """Return the membership with one more known voter."""
         return replace(self, voters=tuple(sorted({*self.voters, voter})))

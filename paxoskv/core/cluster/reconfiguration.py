@@ -1,12 +1,10 @@
 """The interface through which a driver follows and changes an engine's cluster map."""
 
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
-
-MessageT = TypeVar("MessageT")
 
 
 class MoveProgress(NamedTuple):
@@ -24,7 +22,7 @@ class MoveProgress(NamedTuple):
     """Whether the node is still deleting slots that it has given away. Getting them back now would delay its votes."""
 
 
-class ClusterEngine(Engine[MessageT], Protocol[MessageT]):
+class ClusterEngine[MessageT](Engine[MessageT], Protocol):
     """An engine whose members can change while it runs.
 
     The engine stores its map, passes it to peers that are behind, copies the data of a move and finishes the move. The

@@ -9,7 +9,7 @@ stays whole, because choosing the part takes as long as the lookup itself.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from zlib import crc32
 
 from paxoskv.core.limits import Capacity
@@ -18,10 +18,8 @@ _PARTS: Final = 256
 # Few enough for the keys of a simulation to share parts. A prime, since a CRC's seed would only rename 2**n parts.
 _SEEDED_PARTS: Final = 5
 
-ValueT = TypeVar("ValueT")
 
-
-class RecordTable(Generic[ValueT]):
+class RecordTable[ValueT]:
     """The operations of a `dict` that the engines use. Once the table is split, its order differs between processes."""
 
     def __init__(self, split_entries: int, part_count: int = _PARTS) -> None:
@@ -105,7 +103,7 @@ class RecordTable(Generic[ValueT]):
         return iter([key for part in self._all_parts() for key in part])
 
 
-class _SeededTable(RecordTable[ValueT]):
+class _SeededTable[ValueT](RecordTable[ValueT]):
     """A table that is the same in every process. It is a subclass, so that a node's lookups need no further test."""
 
     def __init__(self, split_entries: int, seed: int) -> None:

@@ -66,7 +66,7 @@ class Watch:
         "waits",
     )
 
-    def __init__(self, feed: "Feed", cursor: bytes | None, unread: int, is_standby: bool, skips_renewals: bool) -> None:
+    def __init__(self, feed: Feed, cursor: bytes | None, unread: int, is_standby: bool, skips_renewals: bool) -> None:
         self.feed = feed
         self.is_standby = is_standby
         """A standby loses changes where another watch would scan (W10)."""

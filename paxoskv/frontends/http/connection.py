@@ -173,7 +173,7 @@ class Connection(web.RequestHandler):
         # Closing would wait for a client that does not read.
         self._socket.abort() if self._socket.get_write_buffer_size() else self._socket.close()
 
-    def leave(self) -> "asyncio.Future[None]":
+    def leave(self) -> asyncio.Future[None]:
         """Answer the request that has begun, and disconnect. The future resolves when that is done."""
         self._is_leaving = True
         if self._reading is not None and not self._reading.expired():
@@ -247,7 +247,7 @@ class Connection(web.RequestHandler):
         if not request.route.takes and http.body_exists:
             try:
                 await self._read_body(http, 0)  # Only its end shows that a chunked body is empty.
-            except (errors.OutOfLimits, HttpError):
+            except errors.OutOfLimits, HttpError:
                 raise errors.BadRequest("this request takes no body; give its parameters in the URL") from None
         if request.route.name in _WITHOUT_KEYS:
             return await self._call_handler(request)
@@ -347,7 +347,7 @@ class Connection(web.RequestHandler):
                 body += chunk
                 self._ticks_left = min(self._ticks_left + len(chunk) / _BYTES_PER_TICK, _REQUEST_TICKS)
                 partial_requests.record(self._evict, len(body))
-        except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
+        except web.RequestPayloadError, HttpProcessingError, ConnectionError:
             raise errors.BadRequest("the body is malformed or incomplete") from None
         finally:
             self._ticks_left = float("inf")

@@ -32,7 +32,7 @@ class Preconditions(NamedTuple):
     none_match: frozenset[int]
 
     @classmethod
-    def parse(cls, match: str | None, none_match: str | None) -> "Preconditions":
+    def parse(cls, match: str | None, none_match: str | None) -> Preconditions:
         """Read the headers' values. Raises BadRequest."""
         return cls(
             None if match is None else _parse_tags("If-Match", match, weak_counts=False),

@@ -159,7 +159,7 @@ class Routes:
                 key = value_fields(actions[answer.failed].key, "key")
                 raise _failure(answer.results[0], 409, action=answer.failed, **key)
             described: Any = transaction_json.describe_results(actions, answer.results)
-        except (ValueError, TypeError, LookupError, AssertionError):
+        except ValueError, TypeError, LookupError, AssertionError:
             raise HttpError(errors.BadRequest(_REUSED_ID), 422) from None
         results = [each | {"version": str(each["version"])} for each in described["results"]]
         return self._admit(respond_json({"results": results}), writes)
@@ -201,7 +201,7 @@ class Routes:
     def _seconds_until(self, expires_at: int) -> float:
         return max(expires_at - self._host.clock.estimate_ms(), 0) / 1000
 
-    def _submit(self, request: Request, operation: Operation, send: Callable[[], None]) -> "asyncio.Future[Result]":
+    def _submit(self, request: Request, operation: Operation, send: Callable[[], None]) -> asyncio.Future[Result]:
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         operation.deadline = self._host.now() + request.timeout_s()
         operation.target, operation.reply = _FUTURES, future

@@ -137,7 +137,7 @@ class RedisConnection(asyncio.Protocol):
         parsed_bytes = self._parsed_bytes_per_command * len(self._intake.queued)
         return self._unparsed.size + parsed_bytes + self._pipeline.blocked_bytes()
 
-    def leave(self) -> "asyncio.Future[None]":
+    def leave(self) -> asyncio.Future[None]:
         """Answer the commands that have begun, then disconnect. The future resolves when that is done."""
         lingering = self._leaving = self._leaving or _LingeringClose()
         if self._pipeline.pending():
@@ -145,7 +145,7 @@ class RedisConnection(asyncio.Protocol):
         self._try_leave()
         return lingering.closed
 
-    def drain(self) -> "asyncio.Future[None]":
+    def drain(self) -> asyncio.Future[None]:
         """Like `leave`, but for a host that still executes operations: run all commands that have been received.
 
         Later commands get no reply and have no effect, so a client may resend them on its next connection.

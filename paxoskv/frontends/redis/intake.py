@@ -249,7 +249,7 @@ class Intake:
         else:
             self._add_plan(outcome, spec, keys)
 
-    def _finish_async_call(self, task: "asyncio.Task[bytes]") -> None:
+    def _finish_async_call(self, task: asyncio.Task[bytes]) -> None:
         self._task = None
         if self._driver is not None and not task.cancelled():
             self._calls[-1].reply = task.result()

@@ -26,7 +26,7 @@ class Session:
     """One connection's state, as CLIENT and HELLO show and change it."""
 
     host: Host
-    sessions: "Sessions"
+    sessions: Sessions
     address: str
     local_address: str
     access: Access = field(init=False)

@@ -2,15 +2,13 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.core.operations import Operation, value_bytes
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import ForwardedOperation, ForwardItem, ForwardReplies, ForwardReply, Forwards
-
-ItemT = TypeVar("ItemT")
 
 _OPERATIONS_MAX: Final = 1024
 _FRAME_SLACK_BYTES: Final = 256 * 1024
@@ -72,7 +70,7 @@ class ForwardOutbox:
             self.answers = {}
 
 
-def split_by_size(
+def split_by_size[ItemT](
     items: Sequence[ItemT], size_of: Callable[[ItemT], int], bytes_max: int
 ) -> Iterator[tuple[ItemT, ...]]:
     """Split items, in order, into groups that each fit one message."""

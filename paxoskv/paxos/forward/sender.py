@@ -5,7 +5,7 @@ doubt and the node prepares the key at a higher ballot.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
@@ -21,8 +21,6 @@ from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.propose.evaluate import ForwardedRequest
 from paxoskv.paxos.propose.evaluations import remember
 from paxoskv.paxos.propose.key_state import KeyState
-
-EntryT = TypeVar("EntryT")
 
 _KEYS_MAX: Final = 10_000
 # Between similar nodes a forwarded request takes two or three round trips.
@@ -315,7 +313,7 @@ class ForwardSender:
                 del self._given_up[number]
 
 
-def _make_room(entries: dict[bytes, EntryT], has_expired: Callable[[EntryT], bool]) -> None:
+def _make_room[EntryT](entries: dict[bytes, EntryT], has_expired: Callable[[EntryT], bool]) -> None:
     """Drop the oldest entries while they have expired or are too many. Their keys may never be written again."""
     dropped: list[bytes] = []
     for key, entry in entries.items():

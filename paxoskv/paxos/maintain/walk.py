@@ -23,7 +23,7 @@ _OWN_PAGE_S_MAX: Final = 10.0
 class Comparison:
     """One page that has been requested from the peers and from the local acceptor."""
 
-    def __init__(self, request: Pages, on_complete: "Callable[[Comparison], None]", began: float) -> None:
+    def __init__(self, request: Pages, on_complete: Callable[[Comparison], None], began: float) -> None:
         self.request = request
         self.on_complete = on_complete
         self.began = began

@@ -33,7 +33,7 @@ class FastAccepts:
 
     __slots__ = ("accepts", "deadline", "is_unconfirmed", "prepared", "rows")
 
-    def __init__(self, outbox: "Outbox") -> None:
+    def __init__(self, outbox: Outbox) -> None:
         self.rows: dict[Record, tuple[Operation, int, bytes, Result]] = {}
         """(operation, version, register, result to return once chosen). Plain tuples, because each write builds one."""
         self.accepts = outbox.accepts

@@ -48,7 +48,7 @@ class PendingAccept:
 
     def __init__(
         self,
-        state: "KeyState",
+        state: KeyState,
         version: int,
         register: bytes,
         answers: list[tuple[Operation, Result]],

@@ -177,7 +177,7 @@ class BackupCalls:
         self._dispatcher.resources.admit_reply(size)
         return found
 
-    def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":
+    def _expect_result(self, operation: Operation) -> asyncio.Future[Result]:
         future: asyncio.Future[Result] = self._context.loop.create_future()
         operation.target, operation.reply = self._futures, future
         return future

@@ -92,10 +92,10 @@ class MemberCalls:
         epoch = self._context.cluster_map.epoch
         try:
             yield
-        except (OutcomeUnknown, asyncio.CancelledError):
+        except OutcomeUnknown, asyncio.CancelledError:
             log(outcome="unknown")  # A proposal may be chosen after its caller has gone.
             raise
-        except (BadRequest, Unavailable):
+        except BadRequest, Unavailable:
             if self._context.cluster_map.epoch != epoch:  # It may have aborted a move before it was refused.
                 log(outcome="refused")
             raise
@@ -105,7 +105,7 @@ class MemberCalls:
         """End the move of this epoch, or raise an error that names the nodes for which the abort waits."""
         try:
             await self._members.abort(epoch, dry_run)
-        except (move_plan.Busy, OutcomeUnknown):
+        except move_plan.Busy, OutcomeUnknown:
             current, up = self._context.cluster_map, self._reachable()
             if not current.has_move_of(epoch):
                 raise

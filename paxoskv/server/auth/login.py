@@ -9,14 +9,11 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded, Unavailable
 from paxoskv.frontends.access import NO_USERS_YET, AccessControl, Session
 from paxoskv.wire.security.passwords import NO_PASSWORD, PASSWORD_BYTES_MAX, PasswordHash
-
-KeyT = TypeVar("KeyT")
-ValueT = TypeVar("ValueT")
 
 FAILURES_MAX: Final = 10
 """Wrong passwords per address and user name before attempts are limited to one per `_FAILURE_S`."""
@@ -138,7 +135,7 @@ class Authenticator:
         _remember(self._failures_expire_at, source, expire_at + _FAILURE_S)
 
 
-def _remember(entries: dict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
+def _remember[KeyT, ValueT](entries: dict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
     entries.pop(key, None)
     entries[key] = value
     if len(entries) > _ENTRIES_MAX:

@@ -7,7 +7,7 @@ import time
 import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.core.address import Address, unmap
 from paxoskv.core.errors import ConfigurationError, ProtocolError
@@ -19,7 +19,6 @@ from paxoskv.wire.peer_refusal import Incompatible
 from paxoskv.wire.security.node_certificate import NodeCertificate, PeerIdentity, Role
 from paxoskv.wire.security.tls_stream import TlsStream
 
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
 Factory = Callable[[], asyncio.Protocol]
 
 _RELOAD_INTERVAL_S: Final = 1.0
@@ -100,7 +99,9 @@ class NodeTls:
 
         return accept
 
-    async def dial(self, factory: Callable[[], ProtocolT], host: str, port: int) -> ProtocolT:
+    async def dial[ProtocolT: asyncio.Protocol](
+        self, factory: Callable[[], ProtocolT], host: str, port: int
+    ) -> ProtocolT:
         """Connect to a peer port. Raises OSError, or ProtocolError if the TLS handshake fails."""
         if self._certificate is None:
             return (await asyncio.get_running_loop().create_connection(factory, host, port))[1]

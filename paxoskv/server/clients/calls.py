@@ -4,14 +4,12 @@ import contextlib
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from paxoskv.frontends.access import Session
 from paxoskv.wire import framing
-
-RequestT = TypeVar("RequestT")
 
 
 class Access(enum.Enum):
@@ -49,7 +47,7 @@ class CallTable:
     def __init__(self) -> None:
         self.by_name: dict[str, CallHandler] = {}
 
-    def register(
+    def register[RequestT](
         self,
         name: str,
         request_type: type[RequestT],

@@ -56,7 +56,7 @@ class Clients(Connections):
         """Whether the newest client must be refused. Connections that only read the status take no client's place."""
         return self.count - len(self._status_only) > self.limit
 
-    def accept(self) -> "ProtocolDetector":
+    def accept(self) -> ProtocolDetector:
         """Create the protocol for a new connection."""
         return ProtocolDetector(self, self._dispatcher)
 

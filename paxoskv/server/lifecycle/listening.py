@@ -183,7 +183,7 @@ def _has_left_machine(host: str) -> bool:
     return False
 
 
-def is_loopback_only(config: "ClusterConfig", number: int, bound: Sequence[Address]) -> bool:
+def is_loopback_only(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
     """Whether this node's host name resolves only to loopback, as on Debian, while its peers are on other hosts."""
     name = config.node(number).listen_peer.host
     return (

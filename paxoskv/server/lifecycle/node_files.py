@@ -3,7 +3,7 @@
 import os
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
@@ -16,8 +16,6 @@ from paxoskv.wire.security.protection import UNSTATED, WAIVED
 
 SETTINGS: Final = "node.json"
 TICKET: Final = "join.json"
-
-_FileT = TypeVar("_FileT", bound=Struct)
 
 
 class SavedSettings(Struct, frozen=True):
@@ -92,11 +90,11 @@ class Ticket(Struct, frozen=True):
     """Whether the node replaces itself because its directory was marked. It then needs no option to finish (V6)."""
 
 
-def read(path: Path, kind: type[_FileT]) -> _FileT | None:
+def read[FileT: Struct](path: Path, kind: type[FileT]) -> FileT | None:
     """Return a file's contents, or None if it does not exist. Raises StorageError."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise refusal_of_error(path, error) from error

@@ -34,7 +34,7 @@ async def check_upgrade(startup: Startup, log: Log, stop_wanted: asyncio.Event) 
         if is_upgraded or not startup.directory.has(datafile.FILE) or startup.must_join():
             return
         config, settings = startup.resolve()
-    except (ConfigurationError, StorageError):
+    except ConfigurationError, StorageError:
         return  # The start meets the same problem before it opens the database, and reports or repairs it.
     own, handshakes = config.node(settings.node), _Handshakes(config)
     ends = (handshakes.are_recent, stop_wanted)

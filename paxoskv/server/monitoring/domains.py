@@ -24,7 +24,7 @@ class Place(NamedTuple):
     zone: str
 
     @classmethod
-    def of(cls, peer_address: str, zone: str) -> "Place":
+    def of(cls, peer_address: str, zone: str) -> Place:
         """Return the place of the member that has this peer address."""
         host = peer_address.rpartition(":")[0].strip("[]").lower().removesuffix(".")
         return cls("127.0.0.1" if host in _LOCALHOST else host, zone)

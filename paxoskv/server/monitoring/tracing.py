@@ -222,8 +222,8 @@ class TracedNode(Node):
             self.recorder.end_iteration()
         super().finish_iteration(answers)
 
-    async def stop(self) -> None:
-        await super().stop()
+    async def stop(self, checkpoint_s: float = 0.0) -> None:
+        await super().stop(checkpoint_s)
         self.recorder.close()
 
     def inject_fault(self, name: Any, argument: Any) -> str:

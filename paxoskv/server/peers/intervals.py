@@ -36,12 +36,12 @@ class Interval(NamedTuple):
         """Return how far the interval is ahead of `offset`, at least. Negative if it is behind."""
         return self.clamp(offset) - offset
 
-    def aged(self, age_ms: float) -> "Interval":
+    def aged(self, age_ms: float) -> Interval:
         """Widen the interval by as much as the monotonic clock can have drifted in this time."""
         drift = age_ms * WIDENING
         return Interval(self.low - drift, self.high + drift)
 
-    def narrowed(self, other: "Interval") -> "Interval":
+    def narrowed(self, other: Interval) -> Interval:
         """Return the intersection, or this interval if the other one contradicts it."""
         low, high = max(self.low, other.low), min(self.high, other.high)
         return Interval(low, high) if low <= high else self

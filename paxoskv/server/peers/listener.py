@@ -46,11 +46,11 @@ class PeerListener:
         self._refusals = Repeats()
         self._damage = Repeats()
 
-    def accept(self) -> "PeerConnection":
+    def accept(self) -> PeerConnection:
         """Create the protocol for a new connection."""
         return PeerConnection(self._context, self._host, self)
 
-    def add(self, connection: "PeerConnection") -> None:
+    def add(self, connection: PeerConnection) -> None:
         """Track a new connection, which is pending until its handshake."""
         self._connections[connection] = None
         self._pending.append(connection)
@@ -59,12 +59,12 @@ class PeerListener:
         elif len(self._pending) > _PENDING_MAX:
             self._pending.pop(0).abort()
 
-    def clear_pending(self, connection: "PeerConnection") -> None:
+    def clear_pending(self, connection: PeerConnection) -> None:
         """Stop counting a connection against the limit on pending handshakes."""
         if connection in self._pending:
             self._pending.remove(connection)
 
-    def remove(self, connection: "PeerConnection") -> None:
+    def remove(self, connection: PeerConnection) -> None:
         """Forget a closed connection."""
         self._connections.pop(connection, None)
         self._heartbeat_sources = {
@@ -93,7 +93,7 @@ class PeerListener:
         incarnation = self._host.incarnation_of(node)
         return any([connection.is_from(node, incarnation) for connection in self._connections])
 
-    def heartbeat_source(self, node: int) -> "PeerConnection | None":
+    def heartbeat_source(self, node: int) -> PeerConnection | None:
         """Return the connection that brought a peer's last heartbeat, if it is open and from the latest incarnation.
 
         Others may be left over: the peer cannot close a connection that a firewall has forgotten.
@@ -102,7 +102,7 @@ class PeerListener:
         is_current = source is not None and source.is_from(node, self._host.incarnation_of(node))
         return source if is_current else None
 
-    def record_heartbeat(self, node: int, source: "PeerConnection") -> None:
+    def record_heartbeat(self, node: int, source: PeerConnection) -> None:
         """Record which connection a peer is using."""
         self._heartbeat_sources[node] = source
 

@@ -36,7 +36,7 @@ class View:
         self._terms = [0]
         """Entry terms, starting at the base."""
 
-    def copy(self) -> "View":
+    def copy(self) -> View:
         """Return an independent copy."""
         view = View()
         view.base, view.term, view.vote, view._terms = self.base, self.term, self.vote, self._terms.copy()

@@ -173,7 +173,7 @@ class Replica:
         self._offset += seconds
         self._set_timer()
 
-    def set_membership(self, first_map: ClusterMap, members: "Mapping[int, Replica]") -> None:
+    def set_membership(self, first_map: ClusterMap, members: Mapping[int, Replica]) -> None:
         """Set the configuration that the node starts with, and the nodes it can reach. The node must be down."""
         assert self.engine is None
         self.cluster_map = self._first_map = first_map
@@ -285,7 +285,7 @@ class Replica:
 
     # Peers.
 
-    def connected(self, other: "Replica") -> None:
+    def connected(self, other: Replica) -> None:
         """Report a connection to the peer's current incarnation."""
         if self.engine is not None and other.engine is not None and self._hears(other):
             if self._configuration.moves and other.number not in self.cluster_map.ids:
@@ -294,13 +294,13 @@ class Replica:
             self.engine.peer_up(other.number, other.disk.incarnation, self.clock())
             self._schedule()
 
-    def disconnected(self, other: "Replica") -> None:
+    def disconnected(self, other: Replica) -> None:
         """Report that the connection to a peer is lost."""
         if self.engine is not None and other.number in self.peers and self._hears(other):
             self.engine.peer_lost(other.number, self.clock())
             self._schedule()
 
-    def _hears(self, other: "Replica") -> bool:
+    def _hears(self, other: Replica) -> bool:
         """Whether a handshake or a reset of the connection can arrive from the peer."""
         return not self._network.link(other.number, self.number).stalls
 

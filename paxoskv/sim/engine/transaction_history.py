@@ -86,7 +86,7 @@ def _convert(number: int, call: RecordedCall) -> RecordedTransaction:
         if answer.has_failed_check:
             record.outcome = FAILED  # It may fail although its key is unchanged, so it shows nothing.
         record.refused = answer.failed
-        record.replies = list(map(_reply_of, actions[answer.failed :], answer.results))
+        record.replies = list(map(_reply_of, actions[answer.failed :], answer.results, strict=False))
     return record
 
 

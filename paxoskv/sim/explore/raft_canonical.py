@@ -165,7 +165,7 @@ def _fields(kind: type, value: Any) -> list[str]:
     return fields
 
 
-def find_form(world: "RaftWorld", number: int, names: Naming | None = None) -> bytes:
+def find_form(world: RaftWorld, number: int, names: Naming | None = None) -> bytes:
     """Return the digest of a node's engine under `names`, by default the identity permutation."""
     node = world.nodes[number]
     if names is None:
@@ -179,7 +179,7 @@ def find_form(world: "RaftWorld", number: int, names: Naming | None = None) -> b
     return form
 
 
-def prune(world: "RaftWorld") -> None:
+def prune(world: RaftWorld) -> None:
     """Drop frames that would be ignored because of a stale incarnation or term."""
     kept = []
     for source, target, frame in world.frames:
@@ -217,12 +217,12 @@ def _frame_content(frame: bytes) -> tuple[object, ...]:
     return header.incarnation, header.recipient_incarnation, *encoded
 
 
-def identity(world: "RaftWorld") -> bytes:
+def identity(world: RaftWorld) -> bytes:
     """Return a digest shared by all states that are equivalent up to a permutation of node ids."""
     return min([_digest_under(world, names) for names in world.namings])
 
 
-def _digest_under(world: "RaftWorld", names: Naming) -> bytes:
+def _digest_under(world: RaftWorld, names: Naming) -> bytes:
     """Return the state's digest under one permutation."""
     nodes = []
     for number in sorted(world.nodes, key=names.__getitem__):

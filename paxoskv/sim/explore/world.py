@@ -152,7 +152,7 @@ class Node:
         self.pack()
         self._engine = None
 
-    def copy(self) -> "Node":
+    def copy(self) -> Node:
         """Return a copy that shares the cache of canonical forms until either engine changes."""
         node = Node()
         node.incarnation, node.rows, node.queued = self.incarnation, self.rows, self.queued
@@ -217,7 +217,7 @@ class World(ABC):
         for number in self.nodes:
             self._meet(number)
 
-    def copy(self) -> "World":
+    def copy(self) -> World:
         """Return an independent copy of a sealed state."""
         world = copy.copy(self)
         world.nodes = {number: node.copy() for number, node in self.nodes.items()}
@@ -263,7 +263,7 @@ class World(ABC):
     def form(self, number: int) -> object:
         """Return the canonical form of one node's engine."""
 
-    def is_noop_delivery(self, before: "World", target: int) -> bool:
+    def is_noop_delivery(self, before: World, target: int) -> bool:
         """Whether delivering a frame to `target` in state `before` only consumed the frame."""
         node, then = self.nodes[target], before.nodes[target]
         return (

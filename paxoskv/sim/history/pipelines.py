@@ -56,7 +56,7 @@ class PipelinedCall:
     """"MULTI", "EVAL", or nothing for a plain command."""
     has_key_order: bool = False
     """Whether its connection has asked for CLIENT ORDER KEY."""
-    watch: "PipelinedCall | None" = None
+    watch: PipelinedCall | None = None
     """The WATCH that guards this MULTI."""
     outcome: str = "unanswered"
     """Or "ok"; "aborted" for an EXEC that returned nil; "failed" or "unknown" for an error."""

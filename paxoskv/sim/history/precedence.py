@@ -26,13 +26,13 @@ class Before(NamedTuple):
 class AllOf(NamedTuple):
     """True if it has no parts."""
 
-    parts: Sequence["Formula"]
+    parts: Sequence[Formula]
 
 
 class AnyOf(NamedTuple):
     """False if it has no parts. The search tries them in order."""
 
-    parts: Sequence["Formula"]
+    parts: Sequence[Formula]
 
 
 Formula = Before | AllOf | AnyOf
@@ -122,7 +122,7 @@ class _PartialOrder:
         self._reasons: dict[Before, str] = {}
         """The edges that did not follow from earlier ones."""
 
-    def copy(self) -> "_PartialOrder":
+    def copy(self) -> _PartialOrder:
         other = _PartialOrder(())
         other._ends, other._reasons = self._ends, dict(self._reasons)
         other._later, other._earlier = list(self._later), list(self._earlier)

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.lost_votes import Damaged
-from paxoskv.server.lifecycle.data_directory import DataDirectory, FileT
+from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.sim.key_filter import SimulatedFilter
 from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
 from paxoskv.sim.system.loop import DeviceDelay, ProcessLoop, Scheduler
@@ -171,7 +171,7 @@ class SimulatedDirectory(DataDirectory):
             return self._drive.database.identity is not None
         return name in self._drive.files
 
-    def read(self, name: str, kind: type[FileT]) -> FileT | None:
+    def read[FileT: Struct](self, name: str, kind: type[FileT]) -> FileT | None:
         return cast("FileT | None", self._drive.files.get(name))
 
     def write(self, name: str, contents: Struct) -> None:

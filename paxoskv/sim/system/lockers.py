@@ -54,7 +54,7 @@ class Lockers:
                     await asyncio.sleep(rng.choice((0.01, 0.3, 2.5)) * rng.random())
             except LockLost:
                 world.marks["lock lost"] += 1
-            except (PaxosKVError, TimeoutError):
+            except PaxosKVError, TimeoutError:
                 world.marks["lock not acquired"] += 1
             await world.idle(world.scenario.duration_s / 6 * rng.random())
         await kv.close()

@@ -114,17 +114,17 @@ class ProcessExit(BaseException):
 class Sockets(Protocol):
     """Opens the sockets of a process. `network.Network` implements it."""
 
-    def listen(self, loop: "ProcessLoop", factory: Callable[[], Any], host: str, port: int) -> Any: ...
+    def listen(self, loop: ProcessLoop, factory: Callable[[], Any], host: str, port: int) -> Any: ...
 
     async def connect(
-        self, loop: "ProcessLoop", factory: Callable[[], Any], host: str, port: int
+        self, loop: ProcessLoop, factory: Callable[[], Any], host: str, port: int
     ) -> tuple[asyncio.Transport, Any]: ...
 
 
 class _Handle(msgspec.Struct, eq=False):
     """A scheduled callback, with the interface of `asyncio.TimerHandle`. A struct is the cheapest object to create."""
 
-    loop: "ProcessLoop"
+    loop: ProcessLoop
     due: float
     callback: Callable[..., object] | None
     arguments: tuple[Any, ...]
@@ -319,22 +319,22 @@ class ProcessLoop:
         self.arm(handle, type(delay) is DeviceDelay)
         return handle
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)  # type: ignore[arg-type]
 
-    def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
         options.pop("eager_start", None)
         task = self.task_class(coroutine, loop=self, **options)  # type: ignore[arg-type]
         self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
         return task
 
-    def _on_task_done(self, task: "asyncio.Task[Any]") -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
         if task._log_traceback:
             self._failed_tasks.append((self._scheduler.now, task))
 
-    def run_in_executor(self, executor: None, function: Callable[..., Any], *arguments: Any) -> "asyncio.Future[Any]":
+    def run_in_executor(self, executor: None, function: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
         """Run the function a little later. Like a thread, it runs even if its caller is cancelled."""
         future = self.create_future()
 

@@ -160,7 +160,7 @@ class Network:
         for end in stalled:
             self.scheduler.at(self.scheduler.now + _RETRANSMIT_S_MAX * self.rng.random(), end.deliver)
 
-    def listen(self, loop: ProcessLoop, factory: Callable[[], Any], host: str, port: int) -> "_Listener":
+    def listen(self, loop: ProcessLoop, factory: Callable[[], Any], host: str, port: int) -> _Listener:
         """Open a port. Raises OSError if it is in use."""
         if (host, port) in self._listeners or not loop.is_alive:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
@@ -202,7 +202,7 @@ class _Listener:
 
     def __init__(
         self,
-        ports: dict[tuple[str, int], "_Listener"],
+        ports: dict[tuple[str, int], _Listener],
         address: tuple[str, int],
         loop: ProcessLoop,
         factory: Callable[[], Any],
@@ -228,7 +228,7 @@ class _Socket:
 
     family = socket.AF_INET
 
-    def __init__(self, end: "Transport") -> None:
+    def __init__(self, end: Transport) -> None:
         self.options: dict[tuple[int, int], Any] = dict(_DEFAULT_OPTIONS)
         self._end = end
 
@@ -250,7 +250,7 @@ class Transport(asyncio.Transport):
     Where bandwidth is limited, it waits for the link in `_unsent`, which is the kernel's buffer.
     """
 
-    peer: "Transport"
+    peer: Transport
     port = 0
     """The port that was dialed."""
 

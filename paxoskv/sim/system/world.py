@@ -76,7 +76,7 @@ class World:
         """Run `main` in a new process, which exits when it returns. An exception fails the run."""
         loop = ProcessLoop(host, self.network, self.scenario.batch_s, lambda error: self.fail_with(host.name, error))
 
-        def finish(task: "asyncio.Task[None]") -> None:
+        def finish(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None and loop.is_alive:
                 self.fail_with(host.name, error)
             loop.kill()

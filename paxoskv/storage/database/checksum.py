@@ -28,7 +28,7 @@ def of_keys(keys: Iterable[bytes]) -> list[int]:
 
 def of_records(key_checksums: Iterable[int], records: Iterable[bytes]) -> list[int]:
     """Return `of_record` for many records, given the checksums of their keys."""
-    return list(map(zlib.crc32, records, key_checksums))
+    return list(map(zlib.crc32, records, key_checksums, strict=False))
 
 
 def head_of(key: bytes, record: bytes) -> bytes:

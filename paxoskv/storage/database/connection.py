@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import aiosqlite
 
@@ -14,8 +14,6 @@ from paxoskv.storage.database import schema
 
 _ROWS_AT_ONCE: Final = 64
 _STATEMENTS: Final = 24
-
-T = TypeVar("T")
 
 
 class Gate:
@@ -92,7 +90,7 @@ class Connection:
         """Make the next statement read its pages from the files."""
         await self.run("PRAGMA shrink_memory")
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Run a blocking function on the connection's thread, and raise what it raises.
 
         Unlike an executor's threads, this one already exists and cannot keep the process alive if the disk hangs.
@@ -105,12 +103,12 @@ class Connection:
             raise error.with_traceback(None) from None
         return result
 
-    def _behind_gate(self, function: Callable[[], T]) -> T:
+    def _behind_gate[T](self, function: Callable[[], T]) -> T:
         if self._gate.is_shut:
             self._gate.wait()
         return function()
 
-    def start(self, function: Callable[[], T]) -> Future[T]:
+    def start[T](self, function: Callable[[], T]) -> Future[T]:
         """Like `call`, for a caller on another connection's thread."""
         future: Future[T] = Future()
 

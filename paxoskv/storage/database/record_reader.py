@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
@@ -36,8 +36,6 @@ SCAN_ROWS_MAX = LOAD_ROWS_MAX
 COUNTED_ROWS_MAX = 20_000
 """Up to this many rows, the index is counted before a key is called absent. That reads about a hundred pages."""
 _KEY_CRC = "hex(key) || ':' || ifnull(guard, '')"
-
-T = TypeVar("T")
 
 
 def _chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
@@ -68,7 +66,7 @@ class RecordReader:
         self._late: list[lookup.Found] | None = None
         """Set if `load_within` has timed out. The list gets the query's result, which the next `load` takes over."""
 
-    async def confirm(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def confirm[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Run a `load` or `scan`, and read again before reporting damage."""
         return await rereading.confirm(self._path, self._connections, attempt)
 
@@ -271,7 +269,7 @@ class RecordReader:
                         records[index], lengths[index] = part[:HEAD_BYTES], len(part)
                     else:
                         records[index] = None
-        sizes = list(accumulate(map(operator.add, map(len, keys), lengths), initial=0))
+        sizes = list(accumulate(map(operator.add, map(len, keys), lengths, strict=False), initial=0))
         if (fitting := bisect_left(sizes, SCAN_BYTES)) < count:
             count, has_more = fitting, True
         elif count < len(keys):
@@ -282,7 +280,7 @@ class RecordReader:
         """Raise StorageError unless the keys ascend and each record or head has its checksum."""
         keys, crcs, _, parts = listed
         computed = list(map(str, checksum.of_records(checksum.of_keys(keys), parts)))
-        if computed == crcs and all(map(operator.lt, keys, keys[1:])):
+        if computed == crcs and all(map(operator.lt, keys, keys[1:], strict=False)):
             return
         before = b""
         for key, crc, length, part, expected in zip(*listed, computed, strict=False):
@@ -308,7 +306,7 @@ class RecordReader:
         """Return the rows of a query. Raises StorageError."""
         return await self._call(lambda: self.connection.raw.execute(sql, parameters).fetchall())
 
-    async def _call(self, query: Callable[[], T]) -> T:
+    async def _call[T](self, query: Callable[[], T]) -> T:
         try:
             async with self.lock:
                 return await self.connection.call(query)

@@ -26,15 +26,15 @@ class Sum(NamedTuple):
     crcs: int = 0
 
     @classmethod
-    def of(cls, crcs: Collection[int]) -> "Sum":
+    def of(cls, crcs: Collection[int]) -> Sum:
         """Add up the rows that have these checksums."""
         return cls(len(crcs), sum(crcs))
 
-    def plus(self, other: "Sum") -> "Sum":
+    def plus(self, other: Sum) -> Sum:
         """Return the sum with further rows."""
         return Sum(self.rows + other.rows, self.crcs + other.crcs)
 
-    def minus(self, other: "Sum") -> "Sum":
+    def minus(self, other: Sum) -> Sum:
         """Return the sum without some rows."""
         return Sum(self.rows - other.rows, self.crcs - other.crcs)
 
@@ -49,12 +49,12 @@ class Totals(NamedTuple):
     """The checksum of the engine's own record, or 0. A start acts on that record, so it cannot wait for a scrub."""
 
     @classmethod
-    def from_metadata(cls, meta: Mapping[str, Any]) -> "Totals | None":
+    def from_metadata(cls, meta: Mapping[str, Any]) -> Totals | None:
         """Return the stored totals, or None unless the last process to use the database has kept them."""
         return cls.decode(meta[ROW]) if ROW in meta and meta.get(KEPT_BY) == meta["incarnation"] else None
 
     @classmethod
-    def decode(cls, text: str) -> "Totals":
+    def decode(cls, text: str) -> Totals:
         """Parse the value of the `meta` row."""
         rows, crcs, engine_crc = text.split()
         return cls(int(rows), None if crcs == "?" else int(crcs), int(engine_crc))
@@ -63,7 +63,7 @@ class Totals(NamedTuple):
         """Return the `meta` row."""
         return {ROW: f"{self.rows} {'?' if self.crcs is None else self.crcs} {self.engine_crc}"}
 
-    def after(self, change: Sum, engine_crc: int) -> "Totals":
+    def after(self, change: Sum, engine_crc: int) -> Totals:
         """Return the totals after a write."""
         return Totals(self.rows + change.rows, None if self.crcs is None else self.crcs + change.crcs, engine_crc)
 

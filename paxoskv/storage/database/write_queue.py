@@ -35,7 +35,7 @@ class _Job:
     """A queued step and the future that its caller awaits."""
 
     step: Callable[[], Awaitable[None]]
-    done: "asyncio.Future[None]"
+    done: asyncio.Future[None]
     first: bool
     """A priority job overtakes the others, runs while they wait for space, and is not retried."""
     is_long: bool

@@ -113,7 +113,7 @@ def features_before_damage(path: Path, connection: sqlite3.Connection) -> Iterat
     """If the block fails, report any unknown feature instead. It may explain the damage, which `salvage` can skip."""
     try:
         yield
-    except (StorageError, sqlite3.Error, UnicodeDecodeError):
+    except StorageError, sqlite3.Error, UnicodeDecodeError:
         connection.text_factory = lambda data: data.decode(errors="replace")  # The check of records discards text.
         with contextlib.suppress(sqlite3.Error, UnicodeDecodeError):
             for name, value, crc in connection.execute("SELECT name, value, crc FROM meta"):

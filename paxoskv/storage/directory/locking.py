@@ -110,7 +110,7 @@ def _is_running(pid: str, nonce: str) -> bool:
         os.kill(int(pid), 0)
     except ProcessLookupError:
         return False
-    except (ValueError, OSError):
+    except ValueError, OSError:
         pass
     return True
 

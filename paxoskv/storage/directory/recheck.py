@@ -44,7 +44,7 @@ def count_commits(path: Path) -> int | None:
         with walfile.keeping_index(path) as index:
             meta = integrity.check_content(path, sys.maxsize, None, index)  # At this size, no record is read.
         return datafile.read_journal(path, meta, is_read_only=True).last_id
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return None
 
 

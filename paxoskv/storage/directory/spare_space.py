@@ -11,7 +11,7 @@ import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from paxoskv.storage import errors, fsync
 
@@ -19,8 +19,6 @@ FILE: Final = "spare-space"
 BYTES: Final = 2 << 20
 _PIECE_BYTES: Final = 16 << 10
 _FILE_MODE: Final = 0o600
-
-T = TypeVar("T")
 
 
 def refill(directory: Path) -> None:
@@ -51,7 +49,7 @@ def release(directory: Path) -> bool:
     return size > 0
 
 
-async def use_for(path: Path, step: Callable[[], Awaitable[T]]) -> T:
+async def use_for[T](path: Path, step: Callable[[], Awaitable[T]]) -> T:
     """Run a step on the database at `path`. While the disk is too full for it, release space and repeat it."""
     while True:
         try:

@@ -55,7 +55,7 @@ class Load:
     """Divide the client library's calls among the nodes, whatever its default routing is."""
 
     @classmethod
-    def of(cls, plan: Plan) -> "Load":
+    def of(cls, plan: Plan) -> Load:
         """Convert a parsed command line."""
         shared = {each.name: getattr(plan, each.name) for each in fields(cls) if hasattr(plan, each.name)}
         return cls(seconds=plan.duration_s, fill=plan.load, processes=plan.parts, **shared)

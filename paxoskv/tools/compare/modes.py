@@ -159,7 +159,7 @@ class Raft(Mode):
     election_s: ClassVar[tuple[float, float]] = (Timing().election_s, 2 * Timing().election_s)
 
     @classmethod
-    def with_election_timeout(cls, seconds: float, name: str = "", title: str = "") -> "type[Raft]":
+    def with_election_timeout(cls, seconds: float, name: str = "", title: str = "") -> type[Raft]:
         """Return this system with another election timeout, and optionally under another name."""
         changes = {"election_s": (seconds, 2 * seconds), "name": name or cls.name, "title": title or cls.title}
         return type(cls.__name__, (cls,), changes)

@@ -47,7 +47,7 @@ class Results:
         temporary.replace(path)
 
     @classmethod
-    def load(cls, path: Path) -> "Results":
+    def load(cls, path: Path) -> Results:
         """Read saved results. Raises ValueError."""
         try:
             found = json.loads(path.read_text(encoding="utf-8"))

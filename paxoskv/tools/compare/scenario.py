@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from paxoskv.tools.compare import drift
 from paxoskv.tools.compare.links import Delays, Links
@@ -15,8 +15,6 @@ from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.results import Point, Results
 from paxoskv.tools.compare.system import Layout, System, node_folders
 from paxoskv.tools.compare.tables import Table
-
-T = TypeVar("T")
 
 _LONG_WARMUP_S: Final = 10.0
 
@@ -29,7 +27,7 @@ class Pace:
     """Length of one sample."""
     quick: bool = False
 
-    def pick(self, usual: T, quick: T) -> T:
+    def pick[T](self, usual: T, quick: T) -> T:
         """Return the setting for this kind of run."""
         return quick if self.quick else usual
 

@@ -39,7 +39,7 @@ class Cell(NamedTuple):
     rounds: int
 
     @classmethod
-    def of(cls, values: Sequence[float]) -> "Cell | None":
+    def of(cls, values: Sequence[float]) -> Cell | None:
         """Summarize the values, if there are any."""
         return cls(statistics.median(values), min(values), max(values), len(values)) if values else None
 

@@ -83,7 +83,7 @@ class Outcome:
         """Number of successes within the measurement window."""
         return self.histogram.total - self.late
 
-    def merge(self, other: "Outcome") -> None:
+    def merge(self, other: Outcome) -> None:
         """Add another process's results for the same interval."""
         self.histogram.merge(other.histogram.counts, other.histogram.max_us)
         self.late += other.late

@@ -53,7 +53,7 @@ class RequestSlot:
     link: Link
     """The link of the latest request."""
 
-    def __init__(self, sender: "Sender", home: int | None) -> None:
+    def __init__(self, sender: Sender, home: int | None) -> None:
         self.sender = sender
         self.home = home
         """The index of the endpoint that gets its requests, or None to route them by key."""

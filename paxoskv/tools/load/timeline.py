@@ -41,7 +41,7 @@ class Timeline:
         else:
             self.failed[index] += 1
 
-    def merge(self, other: "Timeline") -> None:
+    def merge(self, other: Timeline) -> None:
         """Add another process's counts for the same interval."""
         self.ok = list(map(sum, zip_longest(self.ok, other.ok, fillvalue=0)))
         self.errors = list(map(sum, zip_longest(self.errors, other.errors, fillvalue=0)))

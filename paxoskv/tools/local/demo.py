@@ -290,7 +290,7 @@ async def _choose_victim(cluster: LocalCluster) -> tuple[int, str]:
     return number, f"node {number}"
 
 
-async def _sleep_or_fail(task: "asyncio.Task[None]", seconds: float) -> None:
+async def _sleep_or_fail(task: asyncio.Task[None], seconds: float) -> None:
     done, _ = await asyncio.wait([task], timeout=seconds)
     if done:
         task.result()

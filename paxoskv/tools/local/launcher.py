@@ -575,6 +575,6 @@ def answers(node: NodeConfig, cluster: str) -> bool:
                 for body in frames.feed(data):
                     hello = client.parse_node_hello(framing.unpack(body))
                     return hello.cluster == cluster and node.id in (0, hello.node)
-    except (OSError, ProtocolError):
+    except OSError, ProtocolError:
         return False
     return False

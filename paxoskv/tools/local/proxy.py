@@ -95,7 +95,7 @@ class _Socket(asyncio.Protocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, proxy: LinkProxy, other: "_Socket | None" = None) -> None:
+    def __init__(self, proxy: LinkProxy, other: _Socket | None = None) -> None:
         self.other = other
         """None until the connection to the target is open."""
         self._proxy = proxy

@@ -95,5 +95,5 @@ def _read_joined_node(cluster: ClusterConfig, number: int, first: int) -> NodeCo
             return None
         node = config.from_document(saved.config, Path(saved.config_path)).node(number)
         return dataclasses.replace(config.override(node, saved.overrides), data_setting=data)
-    except (PaxosKVError, ValueError):
+    except PaxosKVError, ValueError:
         return None

@@ -57,7 +57,7 @@ class SecureSetup:
         """Return the variables in client.env, or none if it is unreadable."""
         try:
             words = shlex.split(self._environment_path.read_text(errors="surrogateescape"), comments=True)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
         return dict(word.split("=", 1) for word in words if "=" in word)
 

@@ -82,7 +82,7 @@ class Shell:
             return f"did not finish within {self.timeout_s:g} s (--fault-timeout)"
         return f"{describe_exit(code)}; its output is in {self.log_path}" if code else ""
 
-    def _spawn(self, command: str) -> "subprocess.Popen[bytes]":
+    def _spawn(self, command: str) -> subprocess.Popen[bytes]:
         # A command could print the password to the log, or send it to another host.
         inherited = {name: text for name, text in os.environ.items() if name not in (USER_VARIABLE, PASSWORD_VARIABLE)}
         # A full disk or a removed directory must not prevent healing.

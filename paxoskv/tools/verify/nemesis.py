@@ -120,7 +120,7 @@ class Nemesis:
                 await self._inject(number, "disk-stall", False)  # A no-op on a healthy node.
             except ProtocolError as error:
                 raise ConfigurationError(f"{error}; start all nodes with it, or give --faults none") from None
-            except (NotReached, TimeoutError):
+            except NotReached, TimeoutError:
                 continue  # The node is down and may restart later.
 
     async def run(self, until: float) -> None:
@@ -228,7 +228,7 @@ class Nemesis:
         incident = Incident(kind, "", (), time.monotonic())
         try:
             undo = await self._begin[kind](incident)
-        except (NotReached, ProtocolError, TimeoutError):
+        except NotReached, ProtocolError, TimeoutError:
             return  # Another fault has made the node unreachable.
         self.incidents.append(incident)
         self._say(incident.text)
@@ -347,7 +347,7 @@ class Nemesis:
                 await self._inject(number, "disk-stall", True)
             except TimeoutError:
                 incident.started = False  # The request was sent, so the stall must be ended anyway.
-            except (NotReached, ProtocolError):
+            except NotReached, ProtocolError:
                 if len(numbers) == 1:
                     self._stalled.remove(number)
                     raise

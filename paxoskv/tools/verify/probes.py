@@ -65,7 +65,14 @@ def describe_ineffective(incidents: Sequence[Incident], logs: Collection[Sequenc
         f'the fault "{text}" had no visible effect: every node kept taking writes at about its usual speed; '
         "check its START command"
         for text, occurrences in by_target.items()
-        if all(map(_is_unaffected, ([each for each in log if each.overlaps(occurrences)] for log in logs), calm))
+        if all(
+            map(
+                _is_unaffected,
+                ([each for each in log if each.overlaps(occurrences)] for log in logs),
+                calm,
+                strict=False,
+            )
+        )
     ]
 
 

@@ -18,7 +18,7 @@ def is_journal(stream: TextIO) -> bool:
     """Whether the stream is connected to the journal. A process may inherit the variable without the stream."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 

@@ -61,7 +61,7 @@ class Name:
             raise copy.copy(outcome)  # The shared error must get no traceback, which would form a reference cycle.
         return outcome
 
-    def _look_up(self, lookup: "asyncio.Future[list[str] | OSError]") -> None:
+    def _look_up(self, lookup: asyncio.Future[list[str] | OSError]) -> None:
         outcome: list[str] | OSError
         try:
             infos = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)

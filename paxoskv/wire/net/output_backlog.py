@@ -36,7 +36,7 @@ class OutputBacklog:
         transport: asyncio.WriteTransport,
         timeout_s: float,
         evict: Callable[[], None],
-        budget: "OutputBudget",
+        budget: OutputBudget,
     ) -> None:
         """Call `evict` after `timeout_s` without progress, or when the budget needs the memory."""
         self.written_bytes = 0

@@ -95,7 +95,7 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
         certificate.verify_directly_issued_by(issuer)
     except InvalidSignature:
         return False
-    except (ValueError, TypeError, UnsupportedAlgorithm):  # The names differ, or the signature cannot be checked here.
+    except ValueError, TypeError, UnsupportedAlgorithm:  # The names differ, or the signature cannot be checked here.
         with contextlib.suppress(*PARSE_ERRORS):
             return certificate.issuer == issuer.subject
         return False

@@ -65,7 +65,7 @@ class CertificateFiles:
     key: bytes = field(repr=False)
 
     @classmethod
-    def read(cls, directory: Path) -> "CertificateFiles":
+    def read(cls, directory: Path) -> CertificateFiles:
         """Raises ConfigurationError."""
         contents = []
         for name in (tls.CA_FILE, tls.CERTIFICATE_FILE, tls.KEY_FILE):
@@ -142,7 +142,7 @@ class NodeCertificate:
             return getattr(error, "verify_code", None) not in _WRONG_USAGE_OR_HOST
         return True
 
-    def trusts(self, other: "NodeCertificate") -> bool:
+    def trusts(self, other: NodeCertificate) -> bool:
         """Whether the other certificate is valid under this one's CA file."""
         try:
             _shake_hands(self.dial, other.client_port)

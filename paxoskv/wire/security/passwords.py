@@ -23,7 +23,7 @@ class PasswordHash(Struct, frozen=True, array_like=True):
     cost: int = _COST
 
     @classmethod
-    def of(cls, password: bytes) -> "PasswordHash":
+    def of(cls, password: bytes) -> PasswordHash:
         """Hash a password with a new salt."""
         salt = secrets.token_bytes(16)
         return cls(salt, _scrypt(password, salt, _COST))

@@ -175,7 +175,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         try:
             while self._incoming.pending and (record := self._tls.read(_RECORD_BYTES)):
                 content += record
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+        except ssl.SSLWantReadError, ssl.SSLZeroReturnError:
             pass
         return content
 

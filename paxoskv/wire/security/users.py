@@ -24,12 +24,12 @@ class Rights(Struct, frozen=True):
     read: tuple[bytes, ...] = ()
     write: tuple[bytes, ...] = ()
 
-    def plus(self, other: "Rights") -> "Rights":
+    def plus(self, other: Rights) -> Rights:
         """Return the union of both."""
         read, write = sorted({*self.read, *other.read}), sorted({*self.write, *other.write})
         return Rights(self.admin or other.admin, tuple(read), tuple(write))
 
-    def minus(self, other: "Rights") -> "Rights":
+    def minus(self, other: Rights) -> Rights:
         """Remove rights exactly as they were granted. Ignoring a mistyped prefix would leave access open."""
         if other.admin and not self.admin:
             raise BadRequest("the user does not have the admin right")
@@ -67,7 +67,7 @@ class UserTable(Struct, frozen=True):
     """Whether clients without a login may still use all keys, while credentials are handed out."""
 
     @classmethod
-    def decode(cls, encoded: bytes | str) -> "UserTable":
+    def decode(cls, encoded: bytes | str) -> UserTable:
         """Decode a table. Empty input is the empty table. Raises msgspec.DecodeError."""
         return msgspec.json.decode(encoded, type=cls) if encoded else cls()
 
@@ -75,7 +75,7 @@ class UserTable(Struct, frozen=True):
         """Encode the table as JSON."""
         return msgspec.json.encode(self)
 
-    def apply_once(self, change_id: int, change: Callable[["UserTable"], "UserTable"]) -> "UserTable":
+    def apply_once(self, change_id: int, change: Callable[[UserTable], UserTable]) -> UserTable:
         """Apply a change, unless it is a resend of a recent one."""
         if change_id in self.recent_changes:
             return self
@@ -83,7 +83,7 @@ class UserTable(Struct, frozen=True):
 
     def add(
         self, name: str, password: PasswordHash, rights: Rights, allow_anonymous: bool = False, scripts: bool = False
-    ) -> "UserTable":
+    ) -> UserTable:
         """Add a user. Only the first can leave the cluster open to anonymous clients."""
         if allow_anonymous and self.users:
             raise BadRequest("--allow-anonymous applies only to the first user")
@@ -96,7 +96,7 @@ class UserTable(Struct, frozen=True):
         table = self._with_users({**self.users, name: User(password, Rights().plus(rights), scripts or rights.admin)})
         return replace(table, allows_anonymous=self.allows_anonymous or allow_anonymous)
 
-    def merge(self, saved: "UserTable") -> "UserTable":
+    def merge(self, saved: UserTable) -> UserTable:
         """Add a backup's users. Existing users stay as they are, so that nobody loses a login."""
         is_valid = all(_NAME.fullmatch(name) and user.password.has_valid_cost for name, user in saved.users.items())
         if not is_valid or not any(user.rights.admin for user in saved.users.values()):
@@ -109,34 +109,34 @@ class UserTable(Struct, frozen=True):
         table = self._with_users(saved.users | self.users)
         return table if self.users else replace(table, allows_anonymous=saved.allows_anonymous)
 
-    def require_login(self) -> "UserTable":
+    def require_login(self) -> UserTable:
         """End anonymous access."""
         if not self.users:
             raise BadRequest("the cluster has no users; add an admin first")
         return replace(self, allows_anonymous=False)
 
-    def remove(self, name: str) -> "UserTable":
+    def remove(self, name: str) -> UserTable:
         """Remove a user."""
         self._find(name)
         return self._with_users({other: user for other, user in self.users.items() if other != name})
 
-    def set_password(self, name: str, password: PasswordHash) -> "UserTable":
+    def set_password(self, name: str, password: PasswordHash) -> UserTable:
         """Replace a user's password."""
         return self._with_users({**self.users, name: replace(self._find(name), password=password)})
 
-    def grant(self, name: str, rights: Rights) -> "UserTable":
+    def grant(self, name: str, rights: Rights) -> UserTable:
         """Add to a user's rights. The admin right brings the right to run scripts."""
         user = self._find(name)
         changed = User(user.password, user.rights.plus(rights), user.may_run_scripts or rights.admin)
         return self._with_users({**self.users, name: changed})
 
-    def revoke(self, name: str, rights: Rights) -> "UserTable":
+    def revoke(self, name: str, rights: Rights) -> UserTable:
         """Take rights from a user. The right to run scripts goes with the admin right."""
         user = self._find(name)
         changed = User(user.password, user.rights.minus(rights), False if rights.admin else user.scripts)
         return self._with_users({**self.users, name: changed})
 
-    def set_may_run_scripts(self, name: str, is_allowed: bool) -> "UserTable":
+    def set_may_run_scripts(self, name: str, is_allowed: bool) -> UserTable:
         """Allow or deny Lua scripts to a user."""
         return self._with_users({**self.users, name: replace(self._find(name), scripts=is_allowed)})
 
@@ -145,7 +145,7 @@ class UserTable(Struct, frozen=True):
             raise BadRequest(f"there is no user {name!r}")
         return self.users[name]
 
-    def _with_users(self, users: dict[str, User]) -> "UserTable":
+    def _with_users(self, users: dict[str, User]) -> UserTable:
         if not any(user.rights.admin for user in users.values()):
             raise BadRequest("this user is the last admin; grant the admin right to another user first")
         if len(UserTable(users).encode()) > TABLE_BYTES_MAX:

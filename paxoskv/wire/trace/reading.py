@@ -61,7 +61,7 @@ def parse(lines: Iterable[str], name: str, progress: Callable[[int], object] = l
             continue
         try:
             event = json.loads(line, parse_constant=_refuse)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             if not empty and not line.endswith("\n"):
                 return
             raise NotATrace(

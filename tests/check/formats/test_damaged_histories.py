@@ -257,7 +257,7 @@ def find_false_pass(seed):
             calls = from_lines(damaged) if notation == "jsonl" else from_entries(damaged, layout)
             if not renamed and is_linearizable(model, calls):
                 continue
-        except (Meaningless, KeyError, TypeError):
+        except Meaningless, KeyError, TypeError:
             pass
         return f"seed {seed}, {model}, keys {layout}:\n{text}"
     return None

@@ -87,7 +87,7 @@ class Client:
                     self._execute(transaction, *step)
                     yield
                 self.connection.execute("COMMIT")
-            except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected):
+            except psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected:
                 self.connection.rollback()
                 transaction.failed()
             else:

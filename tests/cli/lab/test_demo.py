@@ -99,7 +99,7 @@ class LocalClusterOn:
     def __init__(self, base: int, folder: Path) -> None:
         self.cluster = LocalCluster(prepare(folder, 1, base, None))
 
-    def __enter__(self) -> "LocalClusterOn":
+    def __enter__(self) -> LocalClusterOn:
         self.cluster.start_all()
         return self
 

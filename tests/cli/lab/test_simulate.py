@@ -95,7 +95,7 @@ def handles_interrupts(pid: str) -> bool:
     return bool(int(caught.split()[1], 16) >> (signal.SIGINT - 1) & 1)
 
 
-def expect_interrupted_summary(process: "subprocess.Popen[str]", terminal: int) -> bytes:
+def expect_interrupted_summary(process: subprocess.Popen[str], terminal: int) -> bytes:
     """Check that an interrupted run printed its summary, and return its remaining terminal output."""
     output, _ = process.communicate(timeout=60)
     seen = b""

@@ -513,7 +513,7 @@ def test_a_lone_caller_discovers_and_borrows_a_new_member(tmp_path):
 def test_released_nodes_serve_a_lone_caller(tmp_path, commit, steady):
     try:
         release = Release.export(commit, tmp_path)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         pytest.skip(f"needs commit {commit} in the git history")
     nodes = launcher.LocalCluster(launcher.prepare(tmp_path / "nodes", 3, launcher.free_base_port(3), "paxos"))
     with release.running(nodes), paxoskv.sync.connect(nodes.endpoints, timeout=WAIT_S) as kv:

@@ -24,7 +24,7 @@ async def connect(node: FakeNode, seconds: float = 10.0) -> Connection:
     return await open_connection("127.0.0.1", node.port, seconds, lambda connection, reason: None)
 
 
-def submit(connection: Connection, kind: int, key: bytes, argument: Any = None) -> "asyncio.Future[Answered]":
+def submit(connection: Connection, kind: int, key: bytes, argument: Any = None) -> asyncio.Future[Answered]:
     """Submit an operation whose callback completes a future, so that a second callback would raise."""
     future: asyncio.Future[Answered] = asyncio.get_running_loop().create_future()
     connection.submit(kind, key, argument, None, 60_000, lambda *answer: future.set_result(answer))

@@ -74,7 +74,7 @@ class Workload:
                 async with self.session.request(method, url + path, data=body or None, headers=headers) as response:
                     version = response.headers.get("Paxoskv-Version")
                     answer = Answer(response.status, None if version is None else int(version), await response.read())
-            except (aiohttp.ClientError, TimeoutError):
+            except aiohttp.ClientError, TimeoutError:
                 may_have_happened |= is_sent
                 continue
             if answer.status >= 400:

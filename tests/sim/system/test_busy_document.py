@@ -90,7 +90,7 @@ class Caller:
                 fields = dict(each.split(": ", 1) for each in lines)
                 reply = await reader.readexactly(int(fields.get("Content-Length", 0)))
                 return int(first.split()[1]), fields.get("Paxoskv-Version"), reply
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 self.disconnect()
                 self._node = self._node % 3 + 1
                 await asyncio.sleep(0.025)  # Meanwhile the other callers go on filling the table.

@@ -94,7 +94,7 @@ def test_the_release_after_a_failed_acquire_leaves_another_tasks_wait_alone(kind
             try:
                 await acquire()
                 return "acquired"
-            except (paxoskv.BadRequest, paxoskv.LockTimeout):
+            except paxoskv.BadRequest, paxoskv.LockTimeout:
                 return "failed"
             finally:
                 await release()

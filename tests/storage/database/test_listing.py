@@ -30,7 +30,7 @@ class Table:
     async def _keys(self, start: int, count: int) -> list[int]:
         return [key[0] for key in (await self._listing.rows(bytes([start]), count)).keys]
 
-    async def ask(self, start: int, count: int) -> "asyncio.Task[list[int]]":
+    async def ask(self, start: int, count: int) -> asyncio.Task[list[int]]:
         task = asyncio.create_task(self._keys(start, count))
         await asyncio.sleep(0)
         return task

@@ -156,7 +156,7 @@ async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
             contending = tasks.create_task(clients.run(time.monotonic() + 600, cuts_off_holders=True))
             await eventually_async(lambda: overfull(clients) if overstays else all(counted("lost")))
             before = counted("during_faults")
-            await eventually_async(lambda: all(map(operator.gt, counted("during_faults"), before)))
+            await eventually_async(lambda: all(map(operator.gt, counted("during_faults"), before, strict=False)))
             contending.cancel()
     assert judged(history, tmp_path).verdict.value == verdict
     assert all(0 < counts["during_faults"] <= counts["acquired"] - 3 for counts in history.counts.values())

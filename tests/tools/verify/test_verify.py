@@ -25,7 +25,7 @@ from paxoskv.tools.verify import run
 from paxoskv.wire.trace import reading
 
 
-def verify(*options: str) -> "subprocess.CompletedProcess[str]":
+def verify(*options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "paxoskv", "verify", *options], capture_output=True, text=True, check=False
     )
@@ -67,7 +67,7 @@ def _is_under_load(path: Path) -> bool:
     try:
         with paxoskv.sync.connect(str(config.load(path).node(1).client)) as kv:
             return any(kv.get(key).version for key in key_names(4))
-    except (ConfigurationError, NotReached, Unavailable):
+    except ConfigurationError, NotReached, Unavailable:
         return False
 
 

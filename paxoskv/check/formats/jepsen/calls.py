@@ -92,7 +92,7 @@ class Recording:
             self.calls[:] = [call for call in self.calls if call.invoked not in skipped]
             self.ignored[reason] += len(skipped)
 
-    def copy(self, calls: Iterable[JepsenCall]) -> "Recording":
+    def copy(self, calls: Iterable[JepsenCall]) -> Recording:
         """A recording of these calls that can be converted without changing this one."""
         copies = list(map(copy.copy, calls))
         return replace(self, calls=copies, ignored=self.ignored.copy(), warnings=self.warnings.copy())
@@ -172,9 +172,9 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
             raise BadClock(line, f"the :time of process {process} is earlier than on line {invoked}")
     if timed and untimed_line:
         raise BadClock(untimed_line, "the entry has no :time, but others have one")
-    share_lines = any(map(operator.eq, lines, itertools.islice(lines, 1, None)))
+    share_lines = any(map(operator.eq, lines, itertools.islice(lines, 1, None), strict=False))
     numbers: Sequence[int] = range(1, len(lines) + 1) if share_lines else lines
-    is_reordered = timed and any(map(operator.gt, times, itertools.islice(times, 1, None)))
+    is_reordered = timed and any(map(operator.gt, times, itertools.islice(times, 1, None), strict=False))
     distinct = _to_distinct_seconds(times, is_reordered) if timed else array("d", map(float, numbers))
     faults = find_faults((distinct[index], function, value) for index, function, value in nemesis)
     unit = "s" if timed else "entry" if share_lines else "line"

@@ -12,17 +12,18 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from paxoskv.check.formats.ambiguity import Ambiguous, Converted, have_same_verdict
+from paxoskv.check.formats.ambiguity import Ambiguous, have_same_verdict
 from paxoskv.check.formats.jepsen.calls import USE_FILE_ORDER, BadClock, Recording, pair_entries
 from paxoskv.check.formats.jepsen.entries import Entry
 from paxoskv.check.formats.source import Progress
-from paxoskv.check.history import FAILED, OK
+from paxoskv.check.history import FAILED, OK, History
+from paxoskv.check.model.model import ModelHistory
 
 _INVOCATION: Final = 0
 _COMPLETION: Final = 1
 
 
-def convert_in_order(
+def convert_in_order[Converted: History | ModelHistory](
     recording: Recording, convert: Callable[[Recording], Converted], progress: Progress | None
 ) -> Converted:
     """`convert` the calls as :time orders them. Raises Unreadable if a clock that stepped back decides the verdict."""

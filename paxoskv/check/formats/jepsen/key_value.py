@@ -123,7 +123,7 @@ class _Converter:
         try:
             [value] = edn.parse(text.decode())
             return self._encode_state(value)
-        except (Unreadable, ValueError):
+        except Unreadable, ValueError:
             shown = text.decode(errors="backslashreplace")[:60]
             raise Unreadable(
                 0, f"the initial value is {shown}, expected one value in EDN: 1, [1 2], or text in double quotes"

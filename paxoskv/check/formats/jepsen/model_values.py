@@ -103,7 +103,7 @@ def parse_initial(text: str | bytes) -> Any:
     text = _decode(text)
     try:
         return _parse(text.encode().decode())  # Rejects bytes that were not UTF-8.
-    except (Unreadable, ValueError, RecursionError):
+    except Unreadable, ValueError, RecursionError:
         raise _malformed(text) from None
 
 
@@ -112,7 +112,7 @@ def apply_initial(history: ModelHistory, text: str | bytes, format: str) -> None
     text = _decode(text)
     try:
         value = ValueConverter(history, format).for_model(parse_initial(text))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _malformed(text) from None
     try:
         with printing_in(history.notation):

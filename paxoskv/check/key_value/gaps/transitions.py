@@ -136,7 +136,7 @@ class Transitions:
         return self._columns.results[row] is not None and not predicted.startswith(suffix, len(value) - len(suffix))
 
     def step_greedily(
-        self, gap: int, current: Configuration, pending: list[Unnumbered], deadline: int, plan: "Plan", credit: int
+        self, gap: int, current: Configuration, pending: list[Unnumbered], deadline: int, plan: Plan, credit: int
     ) -> list[Configuration]:
         """Cross one gap according to the plan, deleting as late as possible."""
         self._count_state()

@@ -278,5 +278,7 @@ class Walk:
         order += self._chain.order[at:]
         starts, finishes = self._columns.starts, self._columns.finishes
         latest = itertools.accumulate(map(starts.__getitem__, order), max)
-        assert not any(map(operator.gt, latest, map(finishes.__getitem__, order))), "the order violates real time"
+        assert not any(map(operator.gt, latest, map(finishes.__getitem__, order), strict=False)), (
+            "the order violates real time"
+        )
         return order

@@ -47,7 +47,7 @@ class Changes:
         self.states: dict[bytes, KeyCopy] = {}
         self.size = 0
 
-    def copy(self) -> "Changes":
+    def copy(self) -> Changes:
         other = Changes()
         other.states, other.size = dict(self.states), self.size
         return other

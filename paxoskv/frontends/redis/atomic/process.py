@@ -37,7 +37,7 @@ class WorkerFailed(Exception):
 class Worker(Protocol):
     """Evaluates programs. A node uses a `WorkerProcess`."""
 
-    def evaluate(self, request: Request) -> "asyncio.Future[Response]":
+    def evaluate(self, request: Request) -> asyncio.Future[Response]:
         """Queue a request. The future may fail with WorkerFailed, and may be cancelled."""
 
     async def close(self) -> None:
@@ -54,7 +54,7 @@ class WorkerProcess:
         self._writer: asyncio.StreamWriter | None = None
         self._task: asyncio.Task[None] | None = None
 
-    def evaluate(self, request: Request) -> "asyncio.Future[Response]":
+    def evaluate(self, request: Request) -> asyncio.Future[Response]:
         """Queue a request. The future may fail with WorkerFailed, and may be cancelled."""
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._unsent.append((request, future))
@@ -131,7 +131,7 @@ class WorkerProcess:
                     future.set_result(msgspec.msgpack.decode(body, type=Response))
 
 
-def _spawn(channel: socket.socket) -> "subprocess.Popen[bytes]":
+def _spawn(channel: socket.socket) -> subprocess.Popen[bytes]:
     # The node's settings may include credentials. In its own session, the worker does not get a terminal's Ctrl-C.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOSKV_")} | _ALLOCATOR
     command = [sys.executable, "-c", _MAIN, *sys.path]

@@ -89,7 +89,7 @@ class Requests:
             budget.used_bytes += size - self._reserved_bytes
             self._reserved_bytes = size
 
-    def execute(self, operations: Sequence[Operation], deadline: float) -> "asyncio.Future[list[Result]]":
+    def execute(self, operations: Sequence[Operation], deadline: float) -> asyncio.Future[list[Result]]:
         """Run operations concurrently."""
         pending = _Pending(operations, deadline)
         self._host.submit(operations, self._access, is_counted=False)

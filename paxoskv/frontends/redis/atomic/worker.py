@@ -71,7 +71,7 @@ class _FrozenHost:
         self._request, self._expiry_ms = draft.request, draft.expiry_ms
 
     @property
-    def clock(self) -> "_FrozenHost":
+    def clock(self) -> _FrozenHost:
         return self
 
     def time_ms(self) -> int:

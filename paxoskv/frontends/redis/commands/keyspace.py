@@ -35,7 +35,7 @@ _CURSOR: Final = re.compile(rb"(?:([+-]?)0*([0-9]{1,20}))?")
 _CURSOR_MAX: Final = 2**64 - 1
 
 
-def _every_page(start: bytes, end: bytes | None, take: "PageConsumer") -> Plan:
+def _every_page(start: bytes, end: bytes | None, take: PageConsumer) -> Plan:
     """Return a plan that passes each page of keys to `take` until that returns a reply."""
     scan = ScanOperation(start, end, keys_only=True)
 

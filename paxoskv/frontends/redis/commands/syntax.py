@@ -34,7 +34,7 @@ class Argument:
     type: str
     token: str = ""
     flags: list[str] = field(default_factory=list)
-    parts: "list[Argument]" = field(default_factory=list)
+    parts: list[Argument] = field(default_factory=list)
 
     def reply(self, protocol: int) -> bytes:
         """Encode the argument for COMMAND DOCS."""

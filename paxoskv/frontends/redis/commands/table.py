@@ -153,7 +153,7 @@ class Command:
     syntax: str
     """The arguments, in the notation of the `syntax` module."""
     handler: Handler
-    subcommands: "dict[str, Command]" = field(default_factory=dict)
+    subcommands: dict[str, Command] = field(default_factory=dict)
     words: int = field(init=False)
     """Number of words in the name: 2 for a subcommand."""
     covers_all: bool = field(init=False)
@@ -436,7 +436,7 @@ def in_windows(
     arguments: Arguments,
     begin: Callable[[Arguments], list[Operation]],
     take: Callable[[list[Result], int], bytes | None],
-    finish: Callable[[int], "bytes | Plan"],
+    finish: Callable[[int], bytes | Plan],
     window: int = WINDOW,
 ) -> Plan:
     """Return a plan that consumes `arguments`, `window` of them per round.
@@ -457,7 +457,7 @@ class _Windows:
         arguments: Arguments,
         begin: Callable[[Arguments], list[Operation]],
         take: Callable[[list[Result], int], bytes | None],
-        finish: Callable[[int], "bytes | Plan"],
+        finish: Callable[[int], bytes | Plan],
         window: int,
     ) -> None:
         self._arguments = arguments

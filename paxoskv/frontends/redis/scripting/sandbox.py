@@ -80,7 +80,7 @@ def run_script(
 
 
 def _evaluate(
-    source: bytes, keys: list[bytes], arguments: list[bytes], protocol: int, api: "_Api", out: resp.ReplyBuffer
+    source: bytes, keys: list[bytes], arguments: list[bytes], protocol: int, api: _Api, out: resp.ReplyBuffer
 ) -> float | None:
     """Return the script's result if it is a number. Otherwise write its reply."""
     lua = api.lua = _new_state()
@@ -101,7 +101,7 @@ def _evaluate(
             _write_syntax_error(result, out)
         else:
             raise Aborted(result.decode("latin-1") if result else OUT_OF_MEMORY)
-    except (LuaError, MemoryError):
+    except LuaError, MemoryError:
         raise Aborted(OUT_OF_MEMORY) from None
     except RecursionError:
         raise Aborted("ERR the script's reply is nested too deeply") from None

@@ -44,11 +44,11 @@ class Proposal:
 
     vote: Vote
     encoded: bytes
-    parents: list["Proposal"] = field(default_factory=list)
+    parents: list[Proposal] = field(default_factory=list)
     searches: list[Search] = field(default_factory=list)
     is_chosen: bool = False
 
-    def ancestry(self, oldest: Version = NO_VOTE.version) -> Iterator["Proposal"]:
+    def ancestry(self, oldest: Version = NO_VOTE.version) -> Iterator[Proposal]:
         """Yield this proposal and its ancestors down to version `oldest`, newest first."""
         waiting = {self.vote.version: self}
         while waiting and (version := max(waiting)) >= oldest:

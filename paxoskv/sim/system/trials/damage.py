@@ -44,7 +44,7 @@ class _Callers:
         """The last value that a call has shown for each key."""
 
     @contextlib.asynccontextmanager
-    async def connected(self) -> AsyncIterator["_Callers"]:
+    async def connected(self) -> AsyncIterator[_Callers]:
         async with contextlib.AsyncExitStack() as stack:
             for server in self._trial.cluster.servers:
                 kv = await stack.enter_async_context(self._trial.connect(server))

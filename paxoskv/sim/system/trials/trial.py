@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections import defaultdict
 from collections.abc import Awaitable, Iterable, Iterator
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from paxoskv.client.client import Client
 from paxoskv.core.errors import PaxosKVError
@@ -18,8 +18,6 @@ from paxoskv.sim.system.nodes import Cluster, Server
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
-
-T = TypeVar("T")
 
 _COPIES_SHARE_MAX: Final = 0.2
 # Heartbeats and polls between two hosts.
@@ -96,7 +94,7 @@ class Trial:
             self.log(f"limits {host.name} to {bits_per_s / 1e6:.2f} Mbit/s, with a queue of {queue_s} s")
             self.network.limit_bandwidth(host.address, bits_per_s, queue_s)
 
-    async def require(self, what: str, call: Awaitable[T]) -> T:
+    async def require[T](self, what: str, call: Awaitable[T]) -> T:
         """Return the result of a call that must succeed. Raises TrialFailed."""
         began_at = self.world.scheduler.now
         try:
@@ -107,7 +105,7 @@ class Trial:
         self.log(f"{what} has taken {self.world.scheduler.now - began_at:.3f} s")
         return result
 
-    async def require_all(self, what: str, calls: Iterable[Awaitable[T]]) -> list[T]:
+    async def require_all[T](self, what: str, calls: Iterable[Awaitable[T]]) -> list[T]:
         """Run calls at once, all of which must succeed. Raises TrialFailed."""
 
         async def run() -> list[T]:

@@ -64,7 +64,7 @@ class Line(NamedTuple):
     @classmethod
     def of(
         cls, figure: Figure, paxos: Mapping[int, float], rivals: Sequence[Mapping[int, float]], group: str = ""
-    ) -> "Line | None":
+    ) -> Line | None:
         """Returns None unless Paxos mode and the first rival were both measured."""
         against = [figure.compare(paxos, each) for each in rivals]
         return cls(group or against[0].outcome, figure.title, against) if against[0] else None

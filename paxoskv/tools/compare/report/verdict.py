@@ -48,7 +48,7 @@ class Interval(NamedTuple):
     high: float
 
     @classmethod
-    def of(cls, values: Sequence[float]) -> "Interval":
+    def of(cls, values: Sequence[float]) -> Interval:
         """Assume nothing about the distribution: each value lies above the true median as often as a coin shows heads.
 
         The interval drops the same number of values at each end. It then misses the true median only if no more than
