@@ -88,6 +88,8 @@ _BACKLOG_MIN: Final = 32
 _BURST: Final = 512.0
 """An open lane starts this many requests without a result, or as many as it has lately served within its target. A
 node that suddenly gets another one's clients would otherwise start their whole backlog before any of it is overdue."""
+_REQUEST_BYTES: Final = 1024
+"""In a burst, this much of a value counts as one more request."""
 _PROBE_ROUNDS: Final = 2
 _PROBE_SHARE: Final = 0.25
 """A probe uses this share of the window. If the window has caused the latency, twice the result is still lower."""
@@ -446,8 +448,9 @@ class Gate:
         if is_overdue := lane.unanswered > _BACKLOG_MIN and waited_s > lane.target_for(watched, _OVERDUE_S):
             lane.rate = min(lane.rate, lane.unanswered / waited_s)  # The earlier requests may have been far cheaper.
         served = lane.rate * lane.target_for(watched)
-        if is_overdue or lane.unanswered > max(served, _BURST):
-            limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else _BURST), now)
+        burst = max(_BURST / (1 + value_bytes(operation.argument, None) / _REQUEST_BYTES), float(_BACKLOG_MIN))
+        if is_overdue or lane.unanswered > max(served, burst):
+            limit = _Limit(lane, max(served, _WINDOW_MIN if is_overdue else burst), now)
             lane.watched, lane.limit, self.is_limiting = None, limit, True
             self._limits.append(limit)
 
