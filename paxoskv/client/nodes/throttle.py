@@ -1,19 +1,20 @@
 """Keeps a client from sending what an overloaded cluster would only refuse.
 
 Reading a request and refusing it costs a node about a third of what serving it does. At three times its capacity, it
-would do little else. So once a node's refusal (`core.gate`) has failed a call, the client limits its calls in flight,
-and fails further ones itself.
+would do little else. So once a node's refusal (`core.gate`) has failed a call, the client keeps only as many calls in
+flight as have recently been completed within a *horizon*, and fails further ones itself.
 
-Each such refusal lowers the limit to the calls that are still in flight, and each result raises it a little. The limit
-thus stays near what the node accepts. Resends and work that ends other work (Y3) are not limited.
+By Little's law, that limit grows while calls take less than the horizon, and shrinks while they take longer. Resends
+and work that ends other work (Y3) are not limited.
 """
 
 import math
 from typing import Final
 
+_HORIZON_S: Final = 0.5
+"""A node that sheds usually lets a request wait for half of this, and completes it in the other half."""
 _LIMIT_MIN: Final = 16.0
 """A client with few calls in flight is left to the node, which lets it go first."""
-_GROWTH_PER_RESULT: Final = 0.25
 _LASTS_S: Final = 1.0
 """The limit lasts at least this long after a node's refusal."""
 _QUIET_S: Final = 0.25
@@ -25,20 +26,28 @@ class Throttle:
 
     def __init__(self) -> None:
         self._until = -math.inf
-        self._limit = 0.0
+        self._results = 0.0
+        """The results up to `_counted_at`. Each one's weight decays with the horizon."""
+        self._counted_at = 0.0
 
-    def record_refusal(self, in_flight: int, now: float) -> None:
-        """Record that a node's refusal has failed a call, while this many others were in flight there."""
-        limit = float(in_flight) if now >= self._until else min(self._limit, float(in_flight))
-        self._limit, self._until = max(limit, _LIMIT_MIN), now + _LASTS_S
+    def record_refusal(self, now: float) -> None:
+        """Record that a node's refusal has failed a call."""
+        self._until = now + _LASTS_S
 
-    def record_results(self, count: int) -> None:
+    def record_results(self, count: int, now: float) -> None:
         """Record that the node has completed calls."""
-        self._limit += count * _GROWTH_PER_RESULT
+        self._results, self._counted_at = self._recent_results(now) + count, now
 
     def holds_back(self, in_flight: int, now: float) -> bool:
         """Return whether a new call must not be sent, which prolongs the limit."""
-        if now >= self._until or in_flight < self._limit:
+        if now >= self._until or in_flight < _LIMIT_MIN + self._recent_results(now):
             return False
         self._until = max(self._until, now + _QUIET_S)
         return True
+
+    def follow(self, other: Throttle) -> None:
+        """Apply the limit for as long as another replica's. All are as busy, and calls move when one seems slow."""
+        self._until = max(self._until, other._until)
+
+    def _recent_results(self, now: float) -> float:
+        return self._results * math.exp(min(self._counted_at - now, 0.0) / _HORIZON_S)
