@@ -5,6 +5,7 @@ import errno
 import os
 import shutil
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -176,6 +177,30 @@ async def test_a_block_that_only_the_cache_can_supply_fails_the_check(sqlite_kit
     monkeypatch.setattr(os, "preadv", fail)
     monkeypatch.setattr(os, "posix_fadvise", lambda *_: pytest.fail("a salvage needs the cache"), raising=False)
     assert not passes(sqlite_kit)
+
+
+async def check_during_an_outage(kit):
+    """Return the type of the error for intact files on a device that answers no read."""
+    await (await filled(kit)).close()
+    with mock.patch("os.preadv", side_effect=OSError(errno.EIO, "injected")), pytest.raises(StorageError) as found:
+        recheck.check_from_disk(kit.folder / datafile.FILE)
+    return found.type
+
+
+needs_direct_reads = pytest.mark.skipif(not hasattr(os, "O_DIRECT"), reason="needs O_DIRECT")
+
+
+@needs_direct_reads
+async def test_a_read_error_during_the_check_is_no_finding_of_damage(sqlite_kit):
+    assert await check_during_an_outage(sqlite_kit) is errors.ReadFailed
+
+
+@needs_direct_reads
+@pytest.mark.interpreted
+async def test_a_mutant_takes_a_read_error_for_damage(sqlite_kit):
+    where = "paxoskv.storage.directory.recheck:_compare_with_cache"
+    with planted(Mutant("a read error is damage", "V6", where, "if isinstance(", "if False and isinstance(")):
+        assert await check_during_an_outage(sqlite_kit) is Damaged
 
 
 def stale_metadata(kit):

@@ -5,11 +5,12 @@ import sys
 from pathlib import Path
 
 from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
 from paxoskv.storage.database.disk_reader import CHUNK_BYTES, DiskReader
 from paxoskv.storage.database.totals import Totals
 from paxoskv.storage.directory import datafile, integrity, lost_votes, walfile
-from paxoskv.storage.errors import refusal, refusal_of_error
+from paxoskv.storage.errors import read_failed, refusal, refusal_of_error
 
 
 def check_from_disk(path: Path) -> int:
@@ -70,4 +71,10 @@ def _compare_with_cache(path: Path) -> None:
     fsync.sync_path(path)
     with contextlib.closing(DiskReader(path)) as file:
         for offset in range(0, file.size(), CHUNK_BYTES):
-            file.compare(offset)
+            try:
+                file.compare(offset)
+            except Damaged as error:
+                if isinstance(error.__cause__, OSError):
+                    # (V6) One read cannot tell a bad sector from an outage of the storage, and damage starts a rejoin.
+                    raise read_failed(path, f"a block after byte {offset} cannot be read") from error
+                raise

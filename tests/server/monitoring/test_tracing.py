@@ -78,6 +78,7 @@ def test_redis_commands_are_traced(tmp_path: Path) -> None:
             redis_client.mget("k", "none"),
             redis_client.dbsize(),
         ) == (True, 2, [b"2", None], 1)
+        assert cluster.stop(1) == 0
     [path] = [path for path in tmp_path.iterdir() if path.is_file()]
     kinds = [event["kind"] for event in merging.merge([reading.read(path)]) if event["e"] == "call"]
     assert kinds == ["put", "incr", *["get"] * 4, "scan"]  # MGET reads its keys twice.

@@ -421,6 +421,46 @@ def test_a_node_that_is_damaged_again_while_it_joins_rejoins_after_that_move_is_
     run(script, mode)
 
 
+@both_modes
+def test_a_node_that_is_damaged_again_while_it_joins_rejoins_and_keeps_both_sets_of_files(mode):
+    async def script(stage, _):
+        await write(stage, "v")
+        server = stage.server(3)
+        first = server.drive.database
+        mark(server)
+        server.start()
+        while server.node is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.0005)
+        second = server.drive.database
+        mark(server)
+        server.start()
+        await until_members(stage, 1, 2, 5)
+        assert list(server.drive.kept.values()) == [first, second]
+        await stage.stop(1)
+        assert await read(stage, 3) == {b"v"}
+
+    run(script, mode)
+
+
+def test_the_only_replica_of_a_shard_waits_with_its_files_in_place():
+    async def script(stage, _):
+        await write(stage, "v")
+        servers = stage.cluster.servers
+        for server in servers:  # One of them also has the key of the cluster map.
+            mark(server)
+            server.start()
+            await asyncio.sleep(20)
+            assert (server.drive.is_marked, server.drive.kept) == (True, {})
+            server.kill()
+            server.drive.is_damaged = False
+            del server.drive.files[lost_votes.FILE], server.drive.files[node_files.TICKET]
+            server.start()
+            await asyncio.sleep(3)
+        assert stage.cluster.map.epoch == 0
+
+    run(script, replicas=1)
+
+
 def test_a_marked_node_exits_even_if_deciding_on_its_rejoin_fails(monkeypatch):
     async def script(stage, _):
         await damage(stage, disk.LOST_WRITE, 3)
