@@ -32,13 +32,15 @@ class Children:
         try:
             ours.setblocking(False)
             theirs.setblocking(False)  # A supervisor that does not read must not block the node.
-            # In a session of its own, so that Ctrl-C reaches the node once, through the supervisor.
+            # In a process group of its own, so that Ctrl-C reaches the node once, through the supervisor. Portable
+            # builds of Python lack `setsid` here. With SIGTTOU blocked, no terminal stops the node for logging.
             pid = os.posix_spawn(
                 self._command[0],
                 [*self._command, *options],
                 {**variables, "NOTIFY_SOCKET": systemd.STANDARD_INPUT},
                 file_actions=[(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)],
-                setsid=True,
+                setpgroup=0,
+                setsigmask=[signal.SIGTTOU],
             )
         except BaseException:
             _close(ours)
