@@ -197,8 +197,9 @@ def test_a_damaged_node_rejoins_beside_the_other_node_of_its_host(tmp_path):
         site.start_all()
         site.wait_for_members(*range(1, 7))
         host = HOSTS[0]
-        first = site.pid(host, 1)
-        lost_votes.mark(tmp_path / host / f"state/{site.base + 2}", lost_votes.DAMAGE + "injected")
+        first, data = site.pid(host, 1), tmp_path / host / f"state/{site.base + 2}"
+        eventually(lambda: json.loads((data / "node.json").read_text())["cluster_id"])
+        lost_votes.mark(data, lost_votes.DAMAGE + "injected")
         os.kill(site.pid(host, 2), signal.SIGKILL)
         site.wait_for_members(1, 3, 4, 5, 6, 7)
         assert site.pid(host, 1) == first
@@ -210,7 +211,7 @@ def test_a_damaged_node_rejoins_beside_the_other_node_of_its_host(tmp_path):
 
         # Without a valid file, the node rejoins with its saved copy.
         (tmp_path / host / "cluster.toml").write_text("invalid")
-        lost_votes.mark(tmp_path / host / f"state/{site.base + 2}", lost_votes.DAMAGE + "injected")
+        lost_votes.mark(data, lost_votes.DAMAGE + "injected")
         os.kill(site.pid(host, 2), signal.SIGKILL)
         site.wait_for_members(1, 3, 4, 5, 6, 8)
         site.copy()

@@ -283,7 +283,7 @@ def test_a_marked_copy_at_another_address_replaces_nobody(mode, is_running):
 
 @pytest.mark.parametrize(
     ("cluster_id", "has_rejoin", "reason"),
-    [("other", False, "another cluster"), ("other", True, "another cluster"), ("", False, "marked as damaged")],
+    [("other", False, "another cluster"), ("other", True, "another cluster"), ("", False, "only with --rejoin")],
 )
 @rules.catches(
     "V6",
@@ -301,7 +301,7 @@ def test_a_marked_copy_at_another_address_replaces_nobody(mode, is_running):
     "False",
     "",
     False,
-    "marked",
+    "only with --rejoin",
 )
 def test_a_marked_directory_of_another_or_an_unknown_cluster_replaces_nobody(cluster_id, has_rejoin, reason):
     async def script(stage, _):
