@@ -26,7 +26,7 @@ from paxoskv.server.lifecycle.exits import EXIT_WITHDRAWN
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 SYSTEM_MODULES = ("posix", "io", "_io", "_socket")
-PURE = ("fspath", "waitstatus_to_exitcode", "fileno", "detach")
+PURE = ("fspath", "waitstatus_to_exitcode", "fileno", "detach", "__enter__")
 # Logs each start, and ends when its socket does. SIGUSR2 makes it withdraw.
 NODE = f"""
 import os, select, signal
