@@ -104,6 +104,8 @@ one key, and must not block the others."""
 _INTERVAL_S: Final = 0.25
 _GROWING_S: Final = 0.75
 """Shedding begins when the queue has grown for this much longer than not. A burst arrives sooner."""
+_QUEUE_S: Final = 1.0
+"""It must also hold this much work. A shorter one may only be waiting for the window to follow a higher latency."""
 _STALL_S: Final = 0.5
 """A lane that has had no result for this long is stalled."""
 _GROWTH: Final = 1.1
@@ -218,6 +220,8 @@ class _Limit:
         """The counts of the current interval."""
         self.served_per_s = 0.0
         """The throughput in the last interval."""
+        self.open_per_s = lane.rate
+        """The throughput before the limit. That of a probe, or just after links have slowed down, is far lower."""
 
     @property
     def has_room(self) -> bool:
@@ -277,19 +281,17 @@ class _Limit:
         if self.served:
             self.served_per_s = self.served / elapsed_s
         if self.refused or self.window <= _OPENING * self.interval_window:
-            is_growing = self.refused > 0 or (bool(self.queues) and self.arrived > _GROWTH * self.served + _GROWTH_MIN)
-            step_s = min(elapsed_s, _GROWING_S / 2) * (1 if is_growing or self._is_too_long(now) else -1)
+            queues = self.queues.values()
+            waiting, per_s = sum([len(queue.requests) for queue in queues]), max(self.served_per_s, self.open_per_s)
+            is_too_long = waiting > per_s * (max([queue.deadline for queue in queues], default=now) - now)
+            is_growing = self.refused > 0 or (waiting > 0 and self.arrived > _GROWTH * self.served + _GROWTH_MIN)
+            step_s = min(elapsed_s, _GROWING_S / 2) * (1 if is_growing or is_too_long else -1)
             self.growing_s = min(max(self.growing_s + step_s, 0.0), _GROWING_S)
-            if self.growing_s == _GROWING_S or (self.is_shedding and self.refused):
+            is_overloaded = self.growing_s == _GROWING_S and (self.refused > 0 or waiting > per_s * _QUEUE_S)
+            if is_overloaded or (self.is_shedding and self.refused):
                 self.is_shedding, self.sheds_until = True, now + _SHEDDING_S
         self.interval_began_at, self.interval_window = now, self.window
         self.arrived = self.served = self.refused = 0
-
-    def _is_too_long(self, now: float) -> bool:
-        """Whether the waiting requests could not all be served by their last deadline, at the current throughput."""
-        queues = self.queues.values()
-        left_s = max([queue.deadline for queue in queues], default=now) - now
-        return sum([len(queue.requests) for queue in queues]) > self.served_per_s * left_s
 
 
 class Gate:

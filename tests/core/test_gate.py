@@ -22,14 +22,13 @@ def map_of(count):
 
 
 @rules.catches("Y2", "an exempt write overtakes", "core.gate:Gate._enter", "operation.key in queue.keys", "False", 0)
-@rules.catches("Y2", "a new map leaves the queues", "core.gate:Gate.use_map", "in list(self._limits)", "in ()", 0)
 @pytest.mark.parametrize("seed", range(3))
 def test_each_request_starts_or_is_refused_once_and_the_writes_of_a_key_keep_their_order(seed):
     rng, gate = random.Random(seed), Gate(Capacity(), map_of(3))
     arrived, started, refused, running = [], [], [], deque()
     for step in range(1000):
         now = step * STEP_S
-        if step == 40:
+        if step == 30:
             gate.use_map(map_of(6), now)
         answers = [(running.popleft(), Result(OK, None, 1)) for _ in range(min(SERVED_PER_STEP, len(running)))]
         for operation, _ in answers:
@@ -57,6 +56,7 @@ def test_each_request_starts_or_is_refused_once_and_the_writes_of_a_key_keep_the
     assert all([order == sorted(order) for order in writes.values()])
 
 
+@rules.catches("Y2", "a new map leaves the queues", "core.gate:Gate.use_map", "in list(self._limits)", "in ()")
 def test_a_new_map_starts_the_requests_of_a_lane_that_has_had_no_result():
     gate = Gate(Capacity(), map_of(3))
     for number in range(60):

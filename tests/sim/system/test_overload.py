@@ -291,10 +291,11 @@ def test_links_that_suddenly_become_slow_cause_no_refusal(mode):
 @MODES
 def test_a_burst_that_fits_into_its_timeout_is_served(mode):
     async def script(stage, kv):
-        with limited_capacity(stage.cluster):
-            write = writer(kv)
-            await measure_capacity(stage, write)
-            results = await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)], return_exceptions=True)
+        async with stage.through(1) as client:  # Hedges would multiply the burst.
+            with limited_capacity(stage.cluster):
+                write = writer(client)
+                await measure_capacity(stage, write)
+                results = await asyncio.gather(*[write() for _ in range(2 * CAPACITY_PER_S)], return_exceptions=True)
         assert {type(each) for each in results} == {int}
 
     run(script, mode)
