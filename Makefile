@@ -22,20 +22,20 @@ WHEEL_IDENTITY = $(COMPILED_PYTHON) -c 'import os, sys; print(sys.base_prefix, s
 # running `python -m venv` on the same directory makes the environment the user's.
 OWN_MARK := created-by = paxoskv Makefile
 IS_OWN = grep -qsx '$(OWN_MARK)' $(1)/pyvenv.cfg
-IS_SUPPORTED = $(1) -c 'import sys; sys.exit(sys.version_info < (3, 11))'
+IS_SUPPORTED = $(1) -c 'import sys; sys.exit(sys.version_info < (3, 15))'
 IDENTIFY = $(1) -c 'import sys; print(sys.base_prefix, sys.version)' 2>/dev/null
 # Takes a Python and a directory. An existing environment is used as it is, unless make created it for another Python.
 PREPARE_VENV = if [ -f $(2)/pyvenv.cfg ] && ! $(call IS_OWN,$(2)); then \
 		$(call IS_SUPPORTED,$(2)/bin/python) && $(2)/bin/python -c 'import pip' 2>/dev/null \
-		|| { echo "$(2) needs Python 3.11 or later, and pip; remove it, or choose another directory, as in make VENV=.build/venv"; exit 1; }; \
+		|| { echo "$(2) needs Python 3.15 or later, and pip; remove it, or choose another directory, as in make VENV=.build/venv"; exit 1; }; \
 		echo "using the existing environment $(2)"; \
 	elif [ ! -f $(2)/pyvenv.cfg ] || [ "$$($(call IDENTIFY,$(1)))" != "$$($(call IDENTIFY,$(2)/bin/python))" ]; then \
-		$(call IS_SUPPORTED,$(1)) || { echo "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11"; exit 1; }; \
+		$(call IS_SUPPORTED,$(1)) || { echo "paxoskv needs Python 3.15 or later; run make PYTHON=python3.15"; exit 1; }; \
 		[ ! -f $(2)/pyvenv.cfg ] || { echo "replacing $(2), which make created with another Python"; rm -rf $(2); }; \
 		[ -z "$$(ls -A $(2) 2>/dev/null)" ] || { echo "$(2) is neither empty nor a virtual environment"; exit 1; }; \
 		trap 'rm -rf $(2); exit 130' INT TERM; \
 		$(1) -m venv $(2) && echo '$(OWN_MARK)' >>$(2)/pyvenv.cfg \
-		|| { rm -rf $(2); echo "$(1) cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }; \
+		|| { rm -rf $(2); echo "$(1) cannot create virtual environments; it needs the modules venv and ensurepip"; exit 1; }; \
 	fi
 
 # Install by path. The setuptools import finder ranks below the working directory, where a clone named paxoskv
@@ -46,10 +46,6 @@ EDITABLE := --config-settings editable_mode=compat --editable
 PARALLEL = --numprocesses auto --maxprocesses 4 --dist loadgroup --no-loadscope-reorder --maxfail 10 \
 	--cpu-times=$(VENV)/cpu-times-$@.json
 
-# The last version in the package's metadata is the newest for which all dependencies have wheels.
-NEWEST_VERSION := $(lastword $(shell sed -n 's/.*Python :: \(3\.[0-9]*\).*/\1/p' pyproject.toml))
-NEWEST_PYTHON ?= python$(NEWEST_VERSION)
-
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
 SPEC_VENV ?= .build/spec
@@ -58,7 +54,7 @@ DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
-	record-times test-newest has-newest-python has-release-tools \
+	record-times has-release-tools \
 	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes test-libraries soak clean
 
 help:
@@ -71,7 +67,6 @@ help:
 	@echo "make test-all      run test and test-long"
 	@echo "make record-times  measure the quick tests, or all in TESTS=PATH, and update the list of long cases"
 	@echo "make test-release  run each stage of a release that has not passed on these files; STAGES=NAME selects"
-	@echo "make test-newest   run test on Python $(NEWEST_VERSION), the newest that is supported"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
@@ -133,7 +128,7 @@ lint: $(INSTALLED)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-# Needs Node.js 20.19 or later, so it is not part of `make test`.
+# Needs Node.js 26 or later, so it is not part of `make test`.
 lint-js: $(ESLINT)
 	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/server/monitoring/static tests/node_clients tests/libraries
 
@@ -166,19 +161,12 @@ test-all: test test-long
 record-times: bytecode
 	$(BIN)/python -m pytest $(PARALLEL) --record-times $(or $(TESTS),-m quick)
 
-has-newest-python:
-	@$(NEWEST_PYTHON) -c 'import sys; sys.exit(not sys.version.startswith("$(NEWEST_VERSION)."))' \
-		|| { echo "this needs Python $(NEWEST_VERSION); put python$(NEWEST_VERSION) on the PATH, or set NEWEST_PYTHON"; exit 1; }
-
-test-newest: has-newest-python
-	PIP_ONLY_BINARY=:all: $(MAKE) --no-print-directory test PYTHON=$(NEWEST_PYTHON) VENV=.build/python$(NEWEST_VERSION)
-
 # These programs are checked first, because a test that needs one may come an hour into the run.
 RELEASE_PROGRAMS := curl haproxy jq nginx node npm php prometheus promtool redis-cli redis-server ruby strace systemd-analyze
 test-release: $(INSTALLED) $(if $(STAGES),,has-release-tools)
 	@$(BIN)/python tests/release_stages.py $(STAGES)
 
-has-release-tools: can-compile has-newest-python
+has-release-tools: can-compile
 	@missing=$$(for program in $(RELEASE_PROGRAMS); do command -v $$program >/dev/null || printf ' %s' $$program; done); \
 		[ -z "$$missing" ] || { echo "test-release needs these programs on the PATH:$$missing; .ci/run and make test-libraries list the packages"; exit 1; }
 
@@ -274,7 +262,7 @@ compare: $(INSTALLED)
 
 can-compile:
 	@command -v $${CC:-cc} >/dev/null && $(COMPILED_PYTHON) -c 'import os, sysconfig; raise SystemExit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' \
-		|| { echo "compiling needs a C compiler and Python's headers; on Debian: apt-get install gcc libc6-dev python3-dev"; exit 1; }
+		|| { echo "compiling needs the headers of $(COMPILED_PYTHON) and a C compiler; on Debian, the compiler is in gcc and libc6-dev"; exit 1; }
 
 # Also rebuilt when the Python version, the optimisation level or the list of sources changes.
 wheel:
@@ -290,7 +278,7 @@ $(WHEEL): pyproject.toml setup.py Makefile $(shell $(SOURCES))
 	@echo "installing mypyc into build/venv ..."
 	@$(call PREPARE_VENV,$(COMPILED_PYTHON),build/venv)
 	@$(WHEEL_IDENTITY) >build/stamp
-	@build/venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client zlib-ng
+	@build/venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile 'setuptools>=84.2.1' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client zlib-ng
 	@echo "building the wheel, which takes a few minutes ..."
 	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy build/venv/bin/python -c 'from setuptools.build_meta import build_wheel; build_wheel("$(DIST)", {"quiet": "1"})'
 	@mv build/stamp $@
@@ -324,4 +312,4 @@ clean:
 	@for each in $(wildcard $(VENV) $(COMPILED_VENV)); do \
 		if $(call IS_OWN,$$each); then rm -rf $$each; else echo "keeping $$each, which may be your own; to remove it: rm -r $$each"; fi; \
 	done
-	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/unoptimised .build/spec .build/python3.* build dist site *.egg-info
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/unoptimised .build/spec build dist site *.egg-info

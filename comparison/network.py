@@ -6,7 +6,6 @@ behind, however that happens.
 """
 
 import contextlib
-import ctypes
 import json
 import os
 import shutil
@@ -22,7 +21,6 @@ _PACKAGES: Final = {"ip": "iproute2", "tc": "iproute2", "ss": "iproute2", "nft":
 _DIES_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL")
 _SUBNET: Final = "10.200.0"
 _RESOLVER_FILES: Final = ("hosts", "nsswitch.conf", "resolv.conf")
-_CLONE_NEWNET: Final = 0x40000000
 COMMAND_S_MAX: Final = 120
 
 
@@ -94,22 +92,16 @@ class Host:
     def entered(self) -> Iterator[None]:
         """Move the calling thread into this host's network, along with the processes that it starts meanwhile."""
         with open("/proc/thread-self/ns/net") as own, open(f"/proc/{self.pid}/ns/net") as other:
-            _set_network(other.fileno())
+            os.setns(other, os.CLONE_NEWNET)
             try:
                 yield
             finally:
-                _set_network(own.fileno())
+                os.setns(own, os.CLONE_NEWNET)
 
     def count_bytes(self) -> tuple[int, int]:
         """Return the bytes sent and received so far, including headers and retransmissions."""
         [link] = json.loads(self.check("ip", "-json", "-stats", "link", "show", "eth0"))
         return link["stats64"]["tx"]["bytes"], link["stats64"]["rx"]["bytes"]
-
-
-def _set_network(descriptor: int) -> None:
-    # os.setns needs Python 3.12.
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):
-        raise OSError(ctypes.get_errno(), "cannot enter a network namespace")
 
 
 class Network(contextlib.ExitStack):

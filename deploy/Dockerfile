@@ -1,5 +1,5 @@
 # Build from the repository root: docker build -f deploy/Dockerfile -t paxoskv:0.6.0 .
-FROM python:3.13-slim AS build
+FROM python:3.15-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev make
 WORKDIR /src
 COPY Makefile pyproject.toml setup.py README.md LICENSE ./
@@ -8,7 +8,7 @@ RUN make wheel
 RUN python3 -m venv /opt/paxoskv && /opt/paxoskv/bin/pip install dist/paxoskv-*.whl
 
 # The wheel needs the Python that built it, but no compiler.
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/paxoskv paxoskv
 COPY --from=build /opt/paxoskv /opt/paxoskv
 COPY deploy/paxoskv-container.sh /opt/paxoskv/wrapper/paxoskv

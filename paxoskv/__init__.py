@@ -131,6 +131,7 @@ __all__ = [
 ]
 
 # The client is imported on first use, because nodes, `paxoskv --help` and the pytest plugin import this package too.
+# `lazy import` would not do: a child that is forked while another thread resolves such an import hangs.
 _EXPORTS = {
     "paxoskv.client.client": ("Client", "connect"),
     "paxoskv.client.calls": ("Call",),

@@ -12,11 +12,8 @@ from packaging.requirements import Requirement
 from paxoskv.tools.local.launcher import free_base_port
 
 ROOT = Path(__file__).resolve().parents[1]
-# Every pytest run loads our plugins. These are the versions of Debian 12, and the oldest that run on Python 3.11.
-PYTEST_PINS = [
-    ["pytest==7.2.1", "pluggy==1.0.0", "pytest-asyncio==0.20.3"],
-    ["pytest==6.2.5", "pluggy==0.13.1", "pytest-asyncio==0.16.0"],
-]
+# Every pytest run loads our plugins, so they are tested without the other development tools.
+TOOLS = ("pytest", "pytest-asyncio")
 APPLICATION_TESTS = """
 import pytest
 
@@ -37,8 +34,9 @@ def test_failing(paxoskv_cluster):
 
 
 def lowest_pins():
-    for line in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
-        requirement = Requirement(line)
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    tools = [each for each in map(Requirement, project["optional-dependencies"]["dev"]) if each.name in TOOLS]
+    for requirement in [*map(Requirement, project["dependencies"]), *tools]:
         if requirement.marker is None or requirement.marker.evaluate():
             [lowest] = [each.version for each in requirement.specifier if each.operator == ">="]
             yield f"{requirement.name}=={lowest}"
@@ -77,10 +75,7 @@ def main(environment):
     command = environment / "bin/paxoskv"
     with tempfile.TemporaryDirectory() as folder:
         check_clean_shutdown(command, folder)
-        for versions in PYTEST_PINS:
-            print("testing with", *versions, flush=True)
-            subprocess.run([*pip, "install", "--quiet", *versions], check=True)
-            check_pytest_plugins(environment / "bin/pytest", folder)
+        check_pytest_plugins(environment / "bin/pytest", folder)
         for mode in ("paxos", "raft"):
             subprocess.run([command, "demo", "--mode", mode], cwd=folder, check=True, timeout=300)
 

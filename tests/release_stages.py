@@ -107,7 +107,6 @@ def list_stages(files):
         make("test-docs", files),  # The site has a page for every file that the manual links to.
         make("test-lowest", under(*_PACKAGE, "tests/lowest_versions.py")),
         make("test-libraries", inputs_of(under(_LIBRARIES))),
-        make("test-newest", files),
         make("spec", [name for name in under("spec/", "Makefile") if name != "spec/checked.sha256"]),
     ]
     for index, folder in enumerate(_FOLDERS):

@@ -9,7 +9,6 @@ import tomllib
 from pathlib import Path
 
 import pytest
-import yaml
 from harness import long_cases, tiers
 from harness.cpu_time import Cost
 
@@ -157,7 +156,8 @@ def test_ci_has_a_raft_case_of_each_front_end():
         assert any(tiers.matches(name, front_end) for name in raft), front_end
 
 
-def test_the_workflow_tests_each_python_that_the_package_names():
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
-    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
-    assert workflow["jobs"]["test"]["strategy"]["matrix"]["python"] == re.findall(r"3\.\d+", " ".join(classifiers))
+def test_the_workflow_and_the_image_use_the_python_that_the_package_requires():
+    version = (ROOT / ".python-version").read_text().strip()
+    assert tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"] == f">={version}"
+    for name in (".github/workflows/ci.yml", "deploy/Dockerfile"):
+        assert set(re.findall(r"python:([0-9.]+)", (ROOT / name).read_text())) == {version}

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     # .ci/run installs Debian's packages as root. An init process reaps the orphans that tests leave.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5
@@ -28,22 +28,18 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make test

@@ -78,6 +78,7 @@ __all__ = [
 ]
 
 # The checker is imported on first use, because every pytest run imports this package to load `pytest_plugin`.
+# `lazy import` would not do: a child that is forked while another thread resolves such an import hangs.
 _EXPORTS = {
     "paxoskv.check.checker": ("BUDGET", "check"),
     "paxoskv.check.formats": ("Unreadable", "read", "read_transactions", "write", "write_edn", "write_jsonl"),

@@ -160,9 +160,6 @@ class ApplicationLoop(WatchingLoop):
     def remove_signal_handler(self, number: int) -> bool:
         return False
 
-    def is_running(self) -> bool:
-        return self.is_alive
-
     def get_task_factory(self) -> None:
         return None
 
@@ -239,7 +236,6 @@ _REPLACEMENTS: Final[list[tuple[object, str, Callable[..., Any]]]] = [
     (time, "perf_counter", lambda loop: loop.read_clock(False)),
     (time, "perf_counter_ns", lambda loop: int(1e9 * loop.read_clock(False))),
     (time, "sleep", lambda loop, _: loop.refuse("time.sleep() cannot pass virtual time; use asyncio.sleep()")),
-    (threading.Thread, "start", lambda loop, _: loop.refuse(_NO_THREADS)),  # Python 3.11 has no audit event for it.
     (os, "urandom", lambda loop, size: loop.rng.randbytes(size)),  # Behind uuid4().
     (random, "_urandom", lambda loop, size: loop.rng.randbytes(size)),  # Behind `secrets`.
     *[(socket.socket, name, _local_only(getattr(socket.socket, name))) for name in ("send", "sendall", "sendmsg")],

@@ -26,7 +26,8 @@ import paxoskv
 
 NOT_RUN = {
     ("deploy", r"^make wheel$"): "takes minutes; `make test-compiled` runs it and tests the wheel",
-    ("deploy", r"^python3 -m venv "): "installs from the network; the tests use the package under test",
+    ("deploy", r"^micromamba create "): "installs from the network; `make test-machine` runs it",
+    ("deploy", r"python3 -m venv "): "installs from the network; the tests use the package under test",
     ("deploy", r"/mnt/ssd|service\.d|daemon-reload"): "needs systemd's sandbox; `make test-machine` runs it",
     ("deploy", r"^useradd "): "changes the machine's users",
     ("scale", r"^chown "): "needs the user from useradd",

@@ -29,7 +29,7 @@ guard_arguments = st.one_of(
     st.builds(Retry, _versions, st.booleans(), st.just(operations.PUT), _data),
 ).map(guard_operations.encode)
 
-# From Python 3.14 on, only the size of the stack limits the depth.
+# Only the size of the stack limits the depth.
 _DEEP = b"\x91" * 500_000 + b"\xc0"
 VALID_ARGUMENT = msgpack.packb((1, 7, None, msgpack.packb({b"k": (8, (b"v", 0))}), b""))
 MALFORMED_ARGUMENTS = {

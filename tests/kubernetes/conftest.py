@@ -1,7 +1,6 @@
 """Tests of the image, the Compose file and the Kubernetes manifest. Only `make test-kubernetes` runs them."""
 
 import contextlib
-import ctypes
 import os
 
 import pytest
@@ -51,14 +50,9 @@ def shell(tmp_path, network):
 @contextlib.contextmanager
 def _in_network_of(host):
     """Move this thread, and so all threads and processes that it starts, into a host's network namespace."""
-
-    def enter(namespace):
-        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
     with open("/proc/thread-self/ns/net") as own, open(f"/proc/{host.pid}/ns/net") as other:
-        enter(other)
+        os.setns(other, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            enter(own)
+            os.setns(own, os.CLONE_NEWNET)

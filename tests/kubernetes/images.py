@@ -1,12 +1,14 @@
 """Builds the shipped Dockerfile with buildah, and installs Kubernetes and Compose from conda-forge.
 
-No registry is contacted. `python:3.13-slim` is therefore a stand-in: Debian's minimal system with Debian's Python 3.13.
+No registry is contacted. The base image is therefore a stand-in: Debian's minimal system with conda-forge's Python for
+`python:3.15-slim`, and with Debian's own for the `python:3.13-slim` of older releases.
 buildah runs each step in a chroot, so it needs no container runtime and leaves the cgroups alone.
 """
 
 import hashlib
 import json
 import os
+import re
 import shutil
 import ssl
 import subprocess
@@ -14,14 +16,18 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
+from harness import conda_python
 from harness.downloads import cached, check
 from harness.manual import REPOSITORY
 from hosts import network
 
 CACHE = Path(os.environ.get("KUBERNETES_CACHE") or REPOSITORY / ".build/kubernetes").resolve()
 
-_BASE, _SUITE = "docker.io/library/python:3.13-slim", "trixie"
-_BASE_PACKAGES = "python3-venv,python-is-python3,libpython3-dev"
+_SUITE, _CONDA_BASE = "trixie", "python:3.15-slim"
+_BASE_PACKAGES = {
+    _CONDA_BASE: "ca-certificates,netbase,tzdata",
+    "python:3.13-slim": "python3-venv,python-is-python3,libpython3-dev",
+}
 _HOST_PACKAGES = {"bwrap": "bubblewrap"} | {name: name for name in ("buildah", "debootstrap", "openssl", "socat")}
 _CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
 _SOURCES = ("paxoskv", "deploy/Dockerfile*", "deploy/*.sh", "Makefile", "pyproject.toml", "setup.py")
@@ -40,7 +46,7 @@ def find_missing_requirement():
     if packages := sorted(package for program, package in _HOST_PACKAGES.items() if not shutil.which(program)):
         return f"programs are missing; on Debian: apt-get install {' '.join(packages)}"
     if not shutil.which("micromamba"):
-        return "micromamba, which installs Kubernetes and Compose from conda-forge, is not on the PATH"
+        return "micromamba, which installs Python, Kubernetes and Compose from conda-forge, is not on the PATH"
     trial = subprocess.run(
         ["bwrap", "--ro-bind", "/", "/", "--unshare-pid", "--proc", "/proc", "true"], capture_output=True, text=True
     )
@@ -86,7 +92,8 @@ def _load(directory):
 
 def _build(source, directory):
     """Build an image in a store of its own, and unpack it into the directory."""
-    base_root = _base_root()
+    [base_name] = set(re.findall(r"^FROM (\S+)", (source / "deploy/Dockerfile").read_text(), re.MULTILINE))
+    base_root = _base_root(_BASE_PACKAGES[base_name])
     directory.mkdir()
     store = directory / "store"
 
@@ -100,11 +107,15 @@ def _build(source, directory):
         return done.stdout.strip()
 
     base = buildah("from", "scratch")
-    check("cp", "--archive", f"{base_root}/.", buildah("mount", base))
-    buildah("config", "--env=PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin", base)
+    root, path = Path(buildah("mount", base)), "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
+    check("cp", "--archive", f"{base_root}/.", root)
+    if base_name == _CONDA_BASE:
+        conda_python.install_python(CACHE, root)
+        path += f":{conda_python.PREFIX}/bin"  # Last, so that conda-forge's other programs do not hide Debian's.
+    buildah("config", f"--env=PATH={path}", base)
     if level := os.environ.get("MYPYC_OPT_LEVEL"):
         buildah("config", f"--env=MYPYC_OPT_LEVEL={level}", base)
-    buildah("commit", "--rm", "--format=docker", base, _BASE)
+    buildah("commit", "--rm", "--format=docker", base, f"docker.io/library/{base_name}")
     files = ["--file=deploy/Dockerfile", "--ignorefile=deploy/Dockerfile.dockerignore"]
     buildah(
         "build", "--isolation=chroot", "--network=host", "--pull-never", "--format=docker", *files, "-t", "new", "."
@@ -115,9 +126,9 @@ def _build(source, directory):
     shutil.rmtree(store)
 
 
-def _base_root():
+def _base_root(packages):
     def download(root):
-        check("unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={_BASE_PACKAGES}", _SUITE, root)
+        check("unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={packages}", _SUITE, root)
         for package in root.glob("var/cache/apt/archives/*.deb"):
             package.unlink()
         # pip in the build trusts the CAs that this machine trusts, in case a proxy is in between.
@@ -125,4 +136,4 @@ def _base_root():
         shutil.copy(ssl.get_default_verify_paths().cafile or f"/{_CA_BUNDLE}", root / _CA_BUNDLE)
         (root / "etc/pip.conf").write_text(f"[global]\ncert = /{_CA_BUNDLE}\n")
 
-    return cached(CACHE, "debian", [_SUITE, _BASE_PACKAGES], download)
+    return cached(CACHE, "debian", [_SUITE, packages], download)

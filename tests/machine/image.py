@@ -1,6 +1,6 @@
 """Builds the disk of an emulated Debian machine, with the checkout's wheel installed.
 
-Debian and the dependencies' wheels are downloaded once, into the cache. Everything else is done again in each run.
+Debian, Python and the dependencies' wheels are downloaded once, into the cache. Everything else is done in each run.
 """
 
 import os
@@ -12,6 +12,7 @@ import tomllib
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.conda_python import install_python
 from harness.downloads import cached, check
 from harness.examples import commands
 from harness.manual import REPOSITORY, example
@@ -22,8 +23,8 @@ CLONE = "/root/paxoskv"
 INSTALL, *SET_UP = commands(example("docs/guides/deploy.md", "python3 -m venv /opt/paxoskv"))
 """The guide's commands for each machine. The first takes minutes under emulation, so it runs in a chroot."""
 
-_SUITE, _PYTHON = "trixie", "3.13"
-_GUEST_PACKAGES = "systemd-sysv,udev,kmod,iproute2,rsync,python3-venv,linux-image-cloud-amd64"
+_SUITE, _PYTHON = "trixie", "3.15"
+_GUEST_PACKAGES = "systemd-sysv,udev,kmod,iproute2,rsync,linux-image-cloud-amd64"
 _PLATFORMS = ("manylinux_2_34_x86_64", "manylinux_2_28_x86_64", "manylinux2014_x86_64")
 _SOURCES = ("paxoskv", "deploy", "pyproject.toml", "setup.py", "README.md", "LICENSE")
 # These slow down the boot, or would take the console from the tests' shell.
@@ -57,6 +58,8 @@ def find_missing_requirement():
     if missing := [program for program in _HOST_PACKAGES if not shutil.which(program)]:
         packages = sorted({_HOST_PACKAGES[program] for program in missing})
         return f"programs are missing: {', '.join(missing)}; on Debian: apt-get install {' '.join(packages)}"
+    if not shutil.which("micromamba"):
+        return "micromamba, which installs Python from conda-forge, is not on the PATH"
     trial = subprocess.run(["unshare", "--mount", "true"], capture_output=True, text=True)
     if trial.returncode:
         return f"namespaces cannot be created; a container needs --privileged ({trial.stderr.strip()})"
@@ -66,6 +69,7 @@ def find_missing_requirement():
 def build_image(directory):
     root, image = directory / "root", Image(directory / "kernel", directory / "disk.img")
     check("cp", "--archive", _debian(), root)
+    install_python(CACHE, root)
     shutil.copytree(_dependency_wheels(), root / "wheels")
     check("cp", "--recursive", f"{Path(__file__).parent}/guest/.", root)
     _run_in(root, f"systemctl enable console-shell systemd-networkd && systemctl mask {_MASKED_UNITS}")

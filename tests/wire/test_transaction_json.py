@@ -3,7 +3,6 @@
 import base64
 import json
 import math
-import sys
 
 import pytest
 
@@ -57,7 +56,7 @@ def test_lines_quoted_numbers_and_wrapped_base64_are_accepted(encoding):
     [
         (b" ", BadRequest, "list of actions"),
         (b"1 " * 300_000, BadRequest, "list of actions"),
-        (b'{"a":' * 50_000, BadRequest, "nested too deeply" if sys.version_info < (3, 14) else "not valid JSON"),
+        (b'{"a":' * 50_000, BadRequest, "not valid JSON"),
         (b"[" + b"[]," * 300_000, OutOfLimits, "more parts"),
         (b'"' + b'\\"' * 300_000, BadRequest, "Unterminated"),
         (b'{"op": "incr", "key": "a", "by": %s}' % (b"9" * 300_000), BadRequest, "64-bit"),

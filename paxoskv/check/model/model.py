@@ -7,6 +7,7 @@ import enum
 import inspect
 import os
 import traceback
+from annotationlib import Format
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, cast
@@ -259,7 +260,11 @@ class BuiltInModel[State: Hashable](Model[State]):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         """Takes the keyword argument `initial`. Other arguments, and that one if it has it, go to a mixin."""
         inherited = super().__init__
-        is_own = "initial" in kwargs and "initial" not in inspect.signature(inherited).parameters
+        # The mixin's annotations may name what only a type checker imports, so they are not evaluated.
+        is_own = (
+            "initial" in kwargs
+            and "initial" not in inspect.signature(inherited, annotation_format=Format.STRING).parameters
+        )
         initial = kwargs.pop("initial") if is_own else None
         inherited(*args, **kwargs)
         if initial is not None:

@@ -1,7 +1,5 @@
 """The client's link to one node: connecting, replacing a silent connection, and flow control."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

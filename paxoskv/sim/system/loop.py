@@ -228,6 +228,10 @@ class ProcessLoop:
                 self._on_error(error)
 
     def _unwind(self) -> None:
+        # aiohttp builds tasks without `create_task`. Their default names count up, which gives an order that replays.
+        built = asyncio.all_tasks(self).difference(self._tasks)  # type: ignore[arg-type]
+        for task in sorted(built, key=lambda each: (len(each.get_name()), each.get_name())):
+            self._track_task(task)
         while (self._tasks or self._ready or self._input) and self._batches < _UNWIND_BATCHES_MAX:
             for task in list(self._tasks):
                 task.cancel()
@@ -323,11 +327,13 @@ class ProcessLoop:
         return asyncio.Future(loop=self)  # type: ignore[arg-type]
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
-        options.pop("eager_start", None)
         task = self.task_class(coroutine, loop=self, **options)  # type: ignore[arg-type]
+        self._track_task(task)
+        return task
+
+    def _track_task(self, task: asyncio.Task[Any]) -> None:
         self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
-        return task
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
@@ -375,6 +381,9 @@ class ProcessLoop:
 
     get_debug = staticmethod(bool)
     """Returns False. Every future calls it, and a method would be slower."""
+
+    def is_running(self) -> bool:
+        return self.is_alive
 
     def is_closed(self) -> bool:
         return not self.is_alive

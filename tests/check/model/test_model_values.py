@@ -247,7 +247,7 @@ def test_a_built_in_model_passes_arguments_on_to_a_mixin():
             self.capacity = capacity
 
     class Start:
-        def __init__(self, initial):
+        def __init__(self, initial: OnlyForTypeCheckers):  # noqa: F821
             self.start = initial
 
     bounded, started = type("Bounded", (Queue, Capacity), {}), type("Started", (Queue, Start), {})

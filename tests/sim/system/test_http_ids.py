@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -17,12 +16,6 @@ from sim.system.scripted import run
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 TABLE = "core.result_table:ResultTable."
 rules = Rules()
-
-
-@pytest.fixture(autouse=True)
-def _tasks_through_the_loop(monkeypatch):
-    """From Python 3.12, aiohttp bypasses `loop.create_task`, and the simulator could not end its tasks at a kill."""
-    monkeypatch.setattr("aiohttp.web_protocol.sys", SimpleNamespace(version_info=(3, 11)))
 
 
 def api_address(stage, node):

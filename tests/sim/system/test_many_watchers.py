@@ -1,8 +1,8 @@
 """Many watchers cost about as much as one, also when a node fails (W4, W13 and W14), in virtual time."""
 
 import asyncio
+import functools
 import itertools
-import types
 from dataclasses import replace
 
 import pytest
@@ -402,25 +402,9 @@ def test_a_watch_becomes_current_again_although_it_is_left_with_the_poll_of_a_cl
 
 
 def test_a_watch_starts_on_a_loop_that_runs_tasks_eagerly():
-    """Python 3.11 has no `asyncio.eager_task_factory`, so the test takes the task's first step itself."""
-
     async def script(stage, kv):
-        def start(work):
-            if work.__qualname__ != "WatchReader._run":
-                return working_start(work)
-            awaited = work.send(None)
-
-            @types.coroutine
-            def resume():
-                yield awaited
-                yield from work.__await__()
-
-            async def finish():
-                await resume()
-
-            return working_start(finish())
-
-        working_start, kv._background.start = kv._background.start, start
+        loop = asyncio.get_running_loop()
+        loop.create_task = functools.partial(loop.create_task, eager_start=True)
         async with kv.watch("k") as watch:
             assert await watch.next(1)
 
