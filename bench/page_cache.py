@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-_SYS_PROCESS_MADVISE: Final = 440  # The same on all architectures.
+# The same on all architectures. Some builds of Python lack `os.pidfd_open`.
+_SYS_PIDFD_OPEN: Final = 434
+_SYS_PROCESS_MADVISE: Final = 440
 _MADV_PAGEOUT: Final = 21
 # One call of process_madvise handles less than 2 GiB.
 _ADVISE_BYTES_MAX: Final = 1 << 30
@@ -33,7 +35,9 @@ def evict(files: list[Path], pids: Iterable[int]) -> None:
 
 def _unmap_pages(pid: int, names: set[str]) -> None:
     """The kernel keeps a mapped page despite POSIX_FADV_DONTNEED, and etcd maps its database."""
-    libc, process = ctypes.CDLL(None, use_errno=True), os.pidfd_open(pid)
+    libc = ctypes.CDLL(None, use_errno=True)
+    if (process := libc.syscall(_SYS_PIDFD_OPEN, pid, 0)) < 0:
+        raise OSError(ctypes.get_errno(), f"cannot open process {pid}")
     try:
         for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
             addresses, *_, name = line.split(maxsplit=5)

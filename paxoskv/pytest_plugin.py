@@ -23,10 +23,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.pluginmanager.hasplugin("asyncio") or config.pluginmanager.hasplugin("pytest_asyncio.plugin"):
         import pytest_asyncio
 
-        fixture = getattr(pytest_asyncio, "fixture", pytest.fixture)  # Missing before 0.17.
-
         class AsyncioFixtures:
-            @fixture  # type: ignore[untyped-decorator]
+            @pytest_asyncio.fixture
             async def _paxoskv_asyncio_client(self, paxoskv_cluster: RealCluster) -> AsyncIterator[Client]:
                 async with paxoskv_cluster.connect() as kv:
                     yield kv

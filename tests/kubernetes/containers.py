@@ -11,6 +11,7 @@ import platform
 import socket
 import struct
 import subprocess
+import tempfile
 from pathlib import Path
 
 from hosts.network import Network
@@ -139,7 +140,7 @@ def _filter_without_ipv6():
         (finish, 0, 0, 0x50000 | errno.EAFNOSUPPORT),
         (finish, 0, 0, 0x7FFF0000),  # Allow.
     ]
-    file = open(os.memfd_create("filter"), "w+b", buffering=0)  # noqa: SIM115
+    file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
     file.write(b"".join(struct.pack("HBBI", *instruction) for instruction in program))
     file.seek(0)
     return file

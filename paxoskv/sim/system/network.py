@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from paxoskv.sim.system.loop import Host, ProcessLoop, Scheduler
+from paxoskv.wire.net.sockets import TCP_NOTSENT_LOWAT
 
 Route = tuple[str, str]
 """The addresses of a sending and a receiving host."""
@@ -30,7 +31,7 @@ _RETRANSMIT_S_MIN: Final = 0.2
 _SPLIT_SHARE: Final = 0.05
 _USER_TIMEOUT: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", -1))
 _LINGER: Final = (socket.SOL_SOCKET, socket.SO_LINGER)
-_UNSENT_LIMIT: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_NOTSENT_LOWAT", -2))
+_UNSENT_LIMIT: Final = (socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT)
 _KEEPALIVE: Final = (socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 _KEEPALIVE_IDLE: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", -3))
 _KEEPALIVE_INTERVAL: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPINTVL", -4))

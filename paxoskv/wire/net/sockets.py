@@ -15,6 +15,8 @@ _PROBES: Final = 6
 _PROBE_S: Final = 10
 _UNACKNOWLEDGED_S: Final = 5
 _UNSENT_BYTES: Final = 128 * 1024
+# A Python that was built with old headers, such as conda-forge's, lacks the name of this option. Linux calls it 25.
+TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else 0)
 # Of Linux's `struct tcp_info`: the state, and the milliseconds since data last arrived.
 _TCP_INFO: Final = struct.Struct("=B51xI")
 _ESTABLISHED: Final = 1
@@ -69,9 +71,9 @@ def keep_alive(transport: asyncio.BaseTransport) -> None:
 
 def limit_unsent(transport: asyncio.BaseTransport) -> None:
     """Limit the kernel's unsent data. Megabytes of it would hide seconds of delay on a slow link."""
-    if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+    if TCP_NOTSENT_LOWAT:
         connection = transport.get_extra_info("socket")
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
+        connection.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
 
 
 def discard_unsent(transport: asyncio.BaseTransport) -> None:

@@ -16,7 +16,7 @@ MUTANTS = (
         "a chain ignores real time",
         "rule 4",
         _CHAIN + "_put_in_order",
-        "if not any(map(operator.gt, latest, ended)):",
+        "if not any(map(operator.gt, latest, ended, strict=False)):",
         "if True:",
     ),
     Mutant(
@@ -51,7 +51,7 @@ MUTANTS = (
         "zones may overlap",
         "rule 5",
         _ZONES + "_blocks",
-        "if any(map(operator.gt, begun, ended[1:])):",
+        "if any(map(operator.gt, begun, ended[1:], strict=False)):",
         "if False:",
     ),
     Mutant(

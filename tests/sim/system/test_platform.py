@@ -194,6 +194,25 @@ def test_a_killed_process_sends_nothing_more_and_a_power_cut_is_silent(world, cu
     assert at_the_end == expected
 
 
+def test_a_kill_unwinds_eager_tasks_that_bypass_the_loop_in_their_order_of_creation(world):
+    started, unwound = [], []
+
+    async def handler(number):
+        started.append(number)
+        try:
+            await asyncio.sleep(100)
+        finally:
+            unwound.append(number)
+
+    async def server(loop):
+        tasks = [asyncio.Task(handler(number), loop=loop, eager_start=True) for number in range(20)]
+        assert len(started) == len(tasks)
+        loop.exit()
+
+    run(world, server)
+    assert unwound == list(range(20))
+
+
 def test_a_closed_port_refuses_connections(world):
     errors = []
 
