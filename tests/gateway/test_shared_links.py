@@ -5,7 +5,6 @@ import asyncio
 import pytest
 from sim.system.gateways import Redis, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 KEYS, VALUE = 100, "x" * 100_000
 

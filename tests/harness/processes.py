@@ -75,6 +75,13 @@ def started(command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen
             raise
 
 
+def is_running(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
+    except FileNotFoundError, ProcessLookupError:
+        return False
+
+
 def compiled_shim(source: str, folder: Path) -> Path:
     """Compile a C library for a process under test to preload. Skips the test without Linux or a compiler."""
     compiler = shutil.which("cc") or shutil.which("gcc")

@@ -2,12 +2,12 @@
 
 import json
 import os
-import select
 import shlex
 import shutil
 import signal
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 from cli.calling import PROGRAM, program
-from harness.processes import running_cluster, started, wait_for_nodes
+from harness.processes import is_running, running_cluster, started, wait_for_nodes
 from harness.waiting import eventually
 
 import paxoskv.sync
@@ -276,15 +276,12 @@ def test_a_cluster_can_be_restarted_after_ctrl_c_during_startup(tmp_path: Path) 
         cluster.until("all 3 nodes ready")
 
 
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python cannot wait for the processes of others")
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_nodes_exit_when_the_launcher_is_killed(tmp_path: Path) -> None:
     with running("--nodes", "1", "--dir", str(tmp_path), "--base-port", str(free_base_port(1))) as cluster:
         pid = int(cluster.until("node 1 ready").rsplit(" ", 1)[1])
-        watched = os.pidfd_open(pid)
         cluster.process.kill()
-        readable, _, _ = select.select([watched], [], [], 30)
-        assert readable == [watched]
-        os.close(watched)
+        eventually(lambda: not is_running(pid))
 
 
 def refusal(*arguments: str) -> str:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from cli.calling import PROGRAM, Call, measure, program
 from client.fake_node import FakeNode, threaded_nodes
-from harness.processes import started
+from harness.processes import is_running, started
 from harness.waiting import eventually
 
 from paxoskv import BadRequest
@@ -122,13 +122,6 @@ def _workers(process: subprocess.Popen[str]) -> list[int]:
     return [int(pid) for pid in children if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
-def _is_running(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
-    except FileNotFoundError:
-        return False
-
-
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("begun", [False, True])
 def test_a_signal_to_the_process_group_stops_it_cleanly(environment: dict[str, str], number: int, begun: bool) -> None:
@@ -170,7 +163,7 @@ def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
             process.kill()
         process.wait()
         assert len(workers) == 2
-        eventually(lambda: not any(map(_is_running, workers)))
+        eventually(lambda: not any(map(is_running, workers)))
 
 
 def test_a_run_without_a_successful_operation_exits_with_3() -> None:

@@ -21,7 +21,6 @@ from sim.system.gateways import (
     without_checked_reads,
 )
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 HOSTS = pytest.mark.parametrize("host", ["gateway", "node"])

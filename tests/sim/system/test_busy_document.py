@@ -11,7 +11,7 @@ import pytest
 import paxoskv
 from paxoskv.core.limits import Retention
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, api_address, call, enable_api, new_id  # noqa: F401
+from sim.system.test_http_ids import api_address, call, enable_api, new_id
 
 KEY = "document"
 KINDS = ["transact", "update", "cas", "atomic", "http_put", "http_txn"]

@@ -13,7 +13,6 @@ from paxoskv.sim.system.nodes import InlineWorker
 from sim.system.gateways import INCR, Redis, blocked, codes, connect, start_front_end
 from sim.system.scripted import run
 from sim.system.test_batches import GATEWAY, HOSTS, MODES, NODE, SETS, _whole_batches  # noqa: F401
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 from sim.system.test_outages import SLOWEST_S, key_in, send_steadily
 
 INTAKE = "frontends.redis.intake:Intake."

@@ -23,7 +23,6 @@ from sim.system.gateways import (
     start_gateway,
 )
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 NODES = (1, 2, 3)

@@ -7,7 +7,6 @@ from harness.rules import Rules
 
 from sim.system.gateways import Redis, codes, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 INTAKE = "frontends.redis.intake:Intake."
 PIPELINE = "frontends.redis.pipeline:Pipeline."

@@ -9,7 +9,6 @@ from harness.rules import Rules
 from sim.system.gateways import Redis, acquire, blocked, client_of, commit, first_node, http, start_gateway
 from sim.system.node_failures import FAILURES
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 from sim.system.test_no_stall import BOUND_S
 from sim.system.test_resumed import WRITES
 

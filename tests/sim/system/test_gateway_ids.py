@@ -12,7 +12,7 @@ from paxoskv.server.clients.http_api import start_api
 from paxoskv.sim.system.faults import Nemesis
 from sim.system.gateways import Redis, blocked, first_node, http, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api, transfer  # noqa: F401
+from sim.system.test_http_ids import api_address, enable_api, transfer
 
 SETUPS = pytest.mark.parametrize(("mode", "freezes"), [("paxos", False), ("paxos", True), ("raft", True)])
 GIVEN = "client.requests.given_id:GivenIdRequest."

@@ -9,7 +9,6 @@ from harness.rules import Rules
 from paxoskv.sim.system import disk
 from sim.system.gateways import acquire, client_of, commit, first_node, http, reset_connections, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 rules = Rules()

@@ -15,7 +15,6 @@ from paxoskv.sim.system.redis_client import RedisClient, new_workload
 from paxoskv.sim.system.scenario import GATEWAY_FAULTS
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 RUNS_MAX = 40

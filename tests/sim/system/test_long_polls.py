@@ -4,7 +4,7 @@ import pytest
 
 from paxoskv.core.cluster.placement import Placement
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, call, enable_api  # noqa: F401
+from sim.system.test_http_ids import call, enable_api
 
 
 @pytest.mark.parametrize("has_changed", [True, False])

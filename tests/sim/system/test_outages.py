@@ -13,7 +13,7 @@ from paxoskv.sim.system.nodes import InlineWorker
 from paxoskv.transactions.results import UNANSWERED
 from sim.system.gateways import INCR, Redis, blocked, codes, connect, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api  # noqa: F401
+from sim.system.test_http_ids import api_address, enable_api
 
 SLOWEST_S = 5
 STALLS = "frontends.stalls:Stalls."

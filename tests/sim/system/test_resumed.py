@@ -13,7 +13,7 @@ from paxoskv.server.clients.calls import Access
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api  # noqa: F401
+from sim.system.test_http_ids import api_address, enable_api
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SENDER = "wire.net.pauses:Sender."

@@ -13,7 +13,6 @@ from paxoskv.frontends.redis.atomic.messages import Refusal
 from paxoskv.frontends.redis.atomic.process import WorkerFailed
 from sim.system.gateways import Redis, at_first_evaluation, blocked, codes, connect, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop  # noqa: F401
 from sim.system.test_resumed import Line
 
 INCR = "EVAL \"return redis.call('incr', KEYS[1])\" 1 k"

@@ -17,7 +17,7 @@ from paxoskv.core.watch.messages import WatchBatch
 from sim.system import scripted
 from sim.system.node_failures import FAILURES, both_ways, cut_from_peers, outgoing
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, call, enable_api  # noqa: F401
+from sim.system.test_http_ids import call, enable_api
 
 BOUND_S = 0.25
 READER = "client.watches.reader:WatchReader."
