@@ -101,7 +101,7 @@ class HttpWorkload(RedisClient):
 
 @pytest.fixture
 def with_http(monkeypatch):
-    """The shipped seeds have no HTTP client, because aiohttp needs `_tasks_through_the_loop` in the simulator."""
+    """Add an HTTP client, which the shipped seeds lack."""
     start_clients = simulation._Simulation._start_clients
 
     def start_with_http(run, rng):

@@ -299,7 +299,7 @@ def test_pipelined_http_requests_do_not_each_wait_for_a_timeout_in_turn(host):
             writer.write(
                 b"".join(b"PUT /v1/kv/k%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % each for each in range(count))
             )
-            return [(await reader.readuntil(b"HTTP/1.1 "), await reader.read(3))[1] for _ in range(count)]
+            return [(await reader.readuntil(b"HTTP/1.1 "), await reader.readexactly(3))[1] for _ in range(count)]
 
         with contextlib.closing(writer):
             with stage.killed(2, 3):
