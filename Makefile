@@ -262,7 +262,7 @@ compare: $(INSTALLED)
 
 can-compile:
 	@command -v $${CC:-cc} >/dev/null && $(COMPILED_PYTHON) -c 'import os, sysconfig; raise SystemExit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' \
-		|| { echo "compiling needs the headers of $(COMPILED_PYTHON) and a C compiler; on Debian, the compiler is in gcc and libc6-dev"; exit 1; }
+		|| { echo "compiling needs a C compiler and the headers of $(COMPILED_PYTHON); on Debian, the compiler is in gcc and libc6-dev"; exit 1; }
 
 # Also rebuilt when the Python version, the optimisation level or the list of sources changes.
 wheel:

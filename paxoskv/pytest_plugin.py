@@ -4,6 +4,9 @@ Every pytest run loads this module, so it imports the rest of the package only w
 same reason it must load in any pytest that runs on a supported Python, which is 6.2 and later.
 """
 
+# `inspect.signature` evaluates deferred annotations, and these name types that are imported only on first use.
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 

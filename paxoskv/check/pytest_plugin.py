@@ -1,5 +1,8 @@
 """The pytest plugin: fixtures that record a history, and that assert that it is linearizable or consistent."""
 
+# `inspect.signature` evaluates deferred annotations, and these name types that are imported only on first use.
+from __future__ import annotations
+
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -122,7 +122,8 @@ def test_a_command_in_a_container_with_tls_uses_the_names_and_ca_of_its_node(tmp
 def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_behind():
     compiler, *install = re.findall("^RUN (.*)", BUILD_STAGE, re.MULTILINE)
     assert "gcc" in compiler.split()
-    assert install == [command.text for command in COMMANDS if command.matches("deploy", "^make wheel|pip install")]
+    guide = [command.text for command in COMMANDS if command.matches("deploy", "^make wheel|pip install")]
+    assert install == [line.removeprefix("/opt/python3.15/bin/") for line in guide]  # The image has it on the PATH.
     assert BUILD_STAGE.split()[0] == FINAL_STAGE.split()[0], "the wheel needs the Python that built it"
     assert re.findall("^COPY (.*)", FINAL_STAGE, re.MULTILINE) == [
         "--from=build /opt/paxoskv /opt/paxoskv",

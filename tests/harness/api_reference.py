@@ -311,6 +311,8 @@ class Reference:
         if not item.is_class:
             annotation = f": {format_type(item.annotation, self.links)}" if item.annotation else ""
             return name + annotation + (f" = {format_type(item.value, self.links)}" if item.value else "")
+        if item.type_parameters:
+            name += f"[{', '.join(each.name for each in item.type_parameters)}]"
         if constructor := self.constructor(item):
             return format_signature(f"class {name}", constructor, self.links, returns=False)
         bases = [str(base) for base in item.bases if str(base) in self.links or "paxoskv" not in base.canonical_path]

@@ -96,6 +96,7 @@ def test_with_a_handler_sigterm_deletes_the_keys(cluster, kv, service):
 
 
 @one_mode
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_neither_holds_nor_deletes_the_keys_of_its_parent(cluster):
     script = f"""
 import asyncio, os, signal, sys, paxoskv.sync

@@ -401,6 +401,7 @@ def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lo
 
 
 @one_mode
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(cluster):
     script = f"""
 import asyncio, os, signal, sys, paxoskv.sync

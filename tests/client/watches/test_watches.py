@@ -236,6 +236,7 @@ def test_an_interrupt_that_comes_with_the_event_does_not_lose_it(blocking_kv, ke
 
 
 @one_mode
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_neither_uses_nor_ends_its_parents_watch(blocking_kv, key):
     watch = blocking_kv.watch(key)
     next(watch)
