@@ -48,6 +48,8 @@ PARALLEL = --numprocesses auto --maxprocesses 4 --dist loadgroup --no-loadscope-
 
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
+FUZZ_PYTHON ?= python3.14
+FUZZ_VENV := .build/fuzz
 SPEC_VENV ?= .build/spec
 SPEC_INSTALLED := $(SPEC_VENV)/.installed
 DOCS_INSTALLED := $(VENV)/.docs-installed
@@ -76,7 +78,7 @@ help:
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
-	@echo "make fuzz          fuzz each parser for ten minutes"
+	@echo "make fuzz          fuzz each parser for ten minutes; needs Python 3.14"
 	@echo "make sim           run 2,000 simulations with faults, and 1,000 with changes of members too, on all cores"
 	@echo "make spec          check the specification: prove its models with Ivy, and run their counterexamples"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
@@ -243,9 +245,12 @@ docs: $(DOCS_INSTALLED)
 test-docs: $(INSTALLED) docs
 	PAXOSKV_SITE=site $(BIN)/python -m pytest tests/docs/site
 
-fuzz: $(INSTALLED)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris
-	$(BIN)/python -m tests.fuzz
+# atheris has no build for Python 3.15, so the parsers are fuzzed on 3.14, from the working tree.
+fuzz:
+	@[ -x $(FUZZ_VENV)/bin/pip ] || $(FUZZ_PYTHON) -m venv $(FUZZ_VENV) \
+		|| { echo "atheris needs Python 3.14; put python3.14 on the PATH, or set FUZZ_PYTHON"; exit 1; }
+	@$(FUZZ_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --ignore-requires-python $(EDITABLE) . atheris
+	$(FUZZ_VENV)/bin/python -m tests.fuzz
 
 agreement: $(INSTALLED)
 	cd tests && "$(abspath $(BIN))/python" -m check.key_value.test_agreement 0 200000
@@ -312,4 +317,4 @@ clean:
 	@for each in $(wildcard $(VENV) $(COMPILED_VENV)); do \
 		if $(call IS_OWN,$$each); then rm -rf $$each; else echo "keeping $$each, which may be your own; to remove it: rm -r $$each"; fi; \
 	done
-	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/unoptimised .build/spec build dist site *.egg-info
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/unoptimised .build/spec $(FUZZ_VENV) build dist site *.egg-info

@@ -34,10 +34,10 @@ class Watch(AsyncGenerator[Event], AsyncOnly):
     """
 
     def __init__(
-        self, owner: Owner, shared: Shared, key: Data | None, prefix: Data | None, skip_renewals: bool
+        self, owner: Owner, key: Data | None, prefix: Data | None, skip_renewals: bool, shared: Shared | None = None
     ) -> None:
         self._reader: WatchReader | None = None
-        self._owner, self._shared = owner, shared
+        self._owner, self._shared = owner, Shared() if shared is None else shared
         self._key, self._prefix, self._skip_renewals = key, prefix, skip_renewals
         self._is_closed = False
         self._has_reported_close = False
