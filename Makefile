@@ -210,7 +210,7 @@ $(SPEC_INSTALLED): spec/requirements.txt spec/requirements-ivy.txt
 	@$(SPEC_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --requirement spec/requirements-ivy.txt \
 		--no-deps --only-binary :all: --python-version 3.10 --platform manylinux1_x86_64 --upgrade \
 		--target "$$($(SPEC_VENV)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')"
-	@$(SPEC_VENV)/bin/python -W ignore -c 'import ivy.ivy_check' >/dev/null
+	@$(SPEC_VENV)/bin/python -W ignore -c 'import runpy; runpy.run_path("spec/tools/ivy_check.py")' >/dev/null
 	@touch $@
 
 # spec/checked.sha256 records the files that last passed all checks. TESTS=ARGUMENTS runs only some, and records nothing.

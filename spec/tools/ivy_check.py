@@ -12,10 +12,15 @@ steps, not time, so the outcome does not depend on the machine's speed.
 
 import gc
 import sys
+from types import ModuleType
 from typing import Any, Final
 
 import z3
-from ivy import ivy_check, ivy_solver, ivy_utils
+
+# Ivy imports this module for its windows, which the checks never open. Python no longer has it.
+sys.modules["tkinter.tix"] = ModuleType("tkinter.tix")
+
+from ivy import ivy_check, ivy_solver, ivy_utils  # noqa: E402
 
 _STEPS_AT_FIRST: Final = 300_000
 _TRIES: Final = 40
