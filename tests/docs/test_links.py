@@ -28,7 +28,8 @@ PAGES = [*OTHER_PAGES, *(str(page.relative_to(REPOSITORY)) for page in MANUAL)]
 def local_links(page: str) -> list[tuple[Path, str]]:
     """Return the target file and anchor of each link within the repository."""
     source = REPOSITORY / page
-    links = re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", read_page(page))
+    text = re.sub(r"^class \w+\[.*", "", read_page(page), flags=re.M)  # `class Name[T](Base)` looks like a link.
+    links = re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", text)
     return [((source.parent / path).resolve() if path else source, anchor) for path, anchor in links]
 
 

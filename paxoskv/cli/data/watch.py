@@ -21,6 +21,7 @@ from paxoskv.cli.job.job import CannotRun, Job, handle_signals
 from paxoskv.cli.job.keeper import EXIT_S, USER_SIGNALS
 from paxoskv.cli.streams import say, warn
 from paxoskv.core.text import value_fields
+from paxoskv.wire.security.memory_file import open_memory_file
 
 _CHECK_S: Final = 0.25
 # A state is reported once this many checks in a row have found it, so that a change of node passes in silence.
@@ -142,8 +143,7 @@ def _variables_of(event: paxoskv.Event) -> dict[str, str]:
 @contextlib.contextmanager
 def _file_of(value: bytes) -> Iterator[IO[bytes]]:
     """Put the value in a nameless file. Unlike a pipe, that is complete whenever and whether the command reads it."""
-    in_memory = getattr(os, "memfd_create", None)
-    with open(in_memory("value"), "r+b") if in_memory else tempfile.TemporaryFile() as file:
+    with open_memory_file() or tempfile.TemporaryFile() as file:
         file.write(value)
         file.seek(0)
         yield file

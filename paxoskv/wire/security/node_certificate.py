@@ -1,7 +1,6 @@
 """Loads a node's certificate directory, and finds out whether peers and clients would accept it."""
 
 import contextlib
-import os
 import ssl
 import time
 from collections.abc import Iterator, Sequence
@@ -11,6 +10,7 @@ from typing import Final, NoReturn
 
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.wire.security import tls
+from paxoskv.wire.security.memory_file import open_memory_file
 
 _REMEDY: Final = "copy all three files of this node's directory from `paxoskv certs`"
 _WRONG_ISSUER: Final = f"is not signed by a CA in {tls.CA_FILE}, or that file lacks the root CA; {_REMEDY}"
@@ -186,11 +186,11 @@ def _pinned(path: Path, content: bytes) -> Iterator[Path]:
     file has changed meanwhile, the next reload notices.
     """
     with contextlib.ExitStack() as stack:
-        with contextlib.suppress(AttributeError, OSError):
-            file = stack.enter_context(open(os.memfd_create(path.name), "wb"))
-            file.write(content)
-            file.flush()
-            path = copy if (copy := Path(f"/proc/self/fd/{file.fileno()}")).exists() else path
+        if (file := open_memory_file()) is not None:
+            with contextlib.suppress(OSError):
+                stack.enter_context(file).write(content)
+                file.flush()
+                path = copy if (copy := Path(f"/proc/self/fd/{file.fileno()}")).exists() else path
         yield path
 
 

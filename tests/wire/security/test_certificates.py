@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import ssl
+import sys
 import time
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock
@@ -203,7 +204,7 @@ async def test_a_certificate_is_accepted_once_it_becomes_valid(tmp_path):
         assert (node.reload_error, node.expires_at) == ("", day(200).timestamp())
 
 
-@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="needs in-memory files")
+@pytest.mark.skipif(sys.platform != "linux", reason="needs in-memory files")
 def test_contexts_are_built_from_the_bytes_that_were_read(tmp_path):
     files = CertificateFiles.read(install(tmp_path / "node", leaf()))
     shutil.rmtree(files.directory)
@@ -211,7 +212,7 @@ def test_contexts_are_built_from_the_bytes_that_were_read(tmp_path):
 
 
 def test_certificates_load_without_in_memory_files(tmp_path, monkeypatch):
-    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr("paxoskv.wire.security.node_certificate.open_memory_file", lambda: None)
     assert start(install(tmp_path, leaf())).reload_error == ""
 
 
