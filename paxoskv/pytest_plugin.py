@@ -4,6 +4,9 @@ Every pytest run loads this module, so it imports the rest of the package only w
 same reason it must load in any pytest that runs on a supported Python, which is 6.2 and later.
 """
 
+# `inspect.signature` evaluates deferred annotations, and these name types that are imported only on first use.
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,10 +26,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.pluginmanager.hasplugin("asyncio") or config.pluginmanager.hasplugin("pytest_asyncio.plugin"):
         import pytest_asyncio
 
-        fixture = getattr(pytest_asyncio, "fixture", pytest.fixture)  # Missing before 0.17.
-
         class AsyncioFixtures:
-            @fixture  # type: ignore[untyped-decorator]
+            @pytest_asyncio.fixture
             async def _paxoskv_asyncio_client(self, paxoskv_cluster: RealCluster) -> AsyncIterator[Client]:
                 async with paxoskv_cluster.connect() as kv:
                     yield kv

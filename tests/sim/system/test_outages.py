@@ -13,7 +13,7 @@ from paxoskv.sim.system.nodes import InlineWorker
 from paxoskv.transactions.results import UNANSWERED
 from sim.system.gateways import INCR, Redis, blocked, codes, connect, start_gateway
 from sim.system.scripted import run
-from sim.system.test_http_ids import _tasks_through_the_loop, api_address, enable_api  # noqa: F401
+from sim.system.test_http_ids import api_address, enable_api
 
 SLOWEST_S = 5
 STALLS = "frontends.stalls:Stalls."
@@ -299,7 +299,7 @@ def test_pipelined_http_requests_do_not_each_wait_for_a_timeout_in_turn(host):
             writer.write(
                 b"".join(b"PUT /v1/kv/k%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % each for each in range(count))
             )
-            return [(await reader.readuntil(b"HTTP/1.1 "), await reader.read(3))[1] for _ in range(count)]
+            return [(await reader.readuntil(b"HTTP/1.1 "), await reader.readexactly(3))[1] for _ in range(count)]
 
         with contextlib.closing(writer):
             with stage.killed(2, 3):
