@@ -5,7 +5,6 @@ import contextlib
 import itertools
 import random
 import statistics
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -301,11 +300,6 @@ def test_a_burst_that_fits_into_its_timeout_is_served(mode):
     run(script, mode)
 
 
-@pytest.fixture
-def _aiohttp_tasks_through_the_loop(monkeypatch):
-    monkeypatch.setattr("aiohttp.web_protocol.sys", SimpleNamespace(version_info=(3, 11)))
-
-
 async def open_front_end(stage, front_end):
     """Return its Redis address and its HTTP address."""
     if front_end == "gateway":
@@ -315,7 +309,6 @@ async def open_front_end(stage, front_end):
     return Address.parse(stage.server(1).client_address), api_address(stage, 1)
 
 
-@pytest.mark.usefixtures("_aiohttp_tasks_through_the_loop")
 @MODES
 @FRONT_ENDS
 @pytest.mark.parametrize("protocol", ["redis", "http"])

@@ -15,7 +15,6 @@ from sim.system.gateways import Redis, acquire, codes, http, start_gateway
 from sim.system.test_overload import (
     MODES,
     VALUE,
-    _aiohttp_tasks_through_the_loop,  # noqa: F401
     durations_s,
     gates,
     refusals,
@@ -206,7 +205,6 @@ def test_the_throughput_of_cheap_writes_does_not_size_the_window_of_costly_ones(
     run(script, "raft")
 
 
-@pytest.mark.usefixtures("_aiohttp_tasks_through_the_loop")
 def test_an_http_lock_is_renewed_during_a_spike_of_transactions():
     async def script(stage, kv):
         gateway, numbers = await start_gateway(stage), itertools.count()
