@@ -6,6 +6,7 @@ import contextlib
 import pytest
 from harness.rules import Rules
 
+from paxoskv.client.policy import HEAD_START_S
 from sim.system.gateways import Redis, acquire, blocked, client_of, commit, first_node, http, start_gateway
 from sim.system.node_failures import FAILURES
 from sim.system.scripted import run
@@ -110,8 +111,10 @@ def test_a_failed_node_delays_an_http_lock_at_most_twice_as_long_as_a_python_loc
 
     run(by_python)
     run(by_http)
-    # The Python run may happen to need nothing from the failed node, while the other run waits for one hedge.
-    assert delays_s["http"] < min(2 * (max(delays_s["python"], HOP_S) + HOP_S), TRANSACTION_BOUND_S), delays_s
+    # The Python run may happen to need nothing from the failed node, while the other run's watch waits for it
+    # once, between the release and the next holder's read and write.
+    bound_s = max(2 * (delays_s["python"] + HOP_S), HEAD_START_S + 3 * HOP_S)
+    assert delays_s["http"] < min(bound_s, TRANSACTION_BOUND_S), delays_s
 
 
 @rules.catches("pause", "not noticed", "gateway.service:Gateway._start", "self.host.resources.pauses.start()", "pass")
