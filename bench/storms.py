@@ -203,7 +203,7 @@ if __name__ == "__main__":
             default=1.0,
             help="Slow the node down by this factor during the logins, as if its clients had more machines than it.",
         ),
-        click.option("--patience", type=click.FloatRange(1), default=30.0, help="Seconds to wait for a recovery."),
+        click.option("--patience", type=click.FloatRange(1), default=90.0, help="Seconds to wait for a recovery."),
     ):
         main = option(main)
     main()
