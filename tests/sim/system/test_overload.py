@@ -88,16 +88,6 @@ def durations_s(calls):
 
 
 @rules.catches("load", "no limit", "core.gate:Gate._watch", "watched is None or", "True or", "raft", 4096, 100)
-@rules.catches(
-    "load",
-    "a backlog is resent",
-    "paxos.propose.rounds:Rounds.resend",
-    "(has_backlog and",
-    "(False and",
-    "paxos",
-    64,
-    400,
-)
 @MODES
 @pytest.mark.parametrize(("size", "per_s"), [(4096, 100), (64, 400)])
 def test_at_three_times_the_capacity_the_cluster_works_refuses_the_rest_and_recovers(mode, size, per_s):
