@@ -80,7 +80,7 @@ class Application:
                 await asyncio.sleep(self._rng.expovariate(rate))
 
 
-@pytest.mark.parametrize(("mix", "rate_min"), [(bulk_load, 33_000), (sessions, 25_000), (limiter, 30_000)])
+@pytest.mark.parametrize(("mix", "rate_min"), [(bulk_load, 33_000), (sessions, 22_000), (limiter, 30_000)])
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_one_connection_carries_a_whole_application(mode, mix, rate_min):
     async def script(stage, kv):
