@@ -1,5 +1,6 @@
 """`paxoskv delete --prefix`."""
 
+import asyncio
 import json
 import os
 import pty
@@ -59,6 +60,7 @@ def test_an_unsafe_command_line_deletes_nothing(paxoskv, kv, arguments, message)
 def test_an_error_comes_with_the_count(paxoskv, kv, monkeypatch, failing, code, deleted):
     async def delete(self, key, **options):
         if key in failing:
+            await asyncio.sleep(0)  # The other deletes begin meanwhile.
             raise Unavailable("no quorum")
         return await original(self, key, **options)
 

@@ -120,7 +120,7 @@ def test_a_file_is_applied_without_a_restart_and_an_outdated_one_is_refused(mode
         edit_settings(stage.server(5), epoch=3)
         stage.server(4).start()
         stage.server(5).start()
-        with pytest.raises(Unavailable, match="node 5 is not running yet with this file"):
+        with pytest.raises(Unavailable, match="node 5 runs with epoch 3"):
             await members.begin_change(kv, change, dry_run=True)
         await stage.stop(5)
         # So does one of a cancelled edit, which has the same id and epoch.
