@@ -64,7 +64,7 @@ def test_random_runs_pass_with_outcomes_that_are_not_kept():
 
 def test_a_single_replica_may_repeat_an_accept_under_the_next_step():
     simulations = run.Simulations("paxos", None, 30, swarm=True, replicas=3, transactions=True)
-    assert simulations.simulate(1014).failure is None
+    assert simulations.simulate(518).failure is None
 
 
 def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged():
