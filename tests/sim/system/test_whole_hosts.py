@@ -123,6 +123,7 @@ def test_a_file_is_applied_without_a_restart_and_an_outdated_one_is_refused(mode
         with pytest.raises(Unavailable, match="node 5 runs with epoch 3"):
             await members.begin_change(kv, change, dry_run=True)
         await stage.stop(5)
+        await asyncio.sleep(6)  # The members forget it.
         # So does one of a cancelled edit, which has the same id and epoch.
         stage.cluster.lose(stage.server(5), cuts_power=False)
         cancelled = stage.cluster.add_server()
