@@ -21,10 +21,8 @@ _CLUSTERS: Final[dict[pytest.Item, RealCluster]] = {}
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker, a warning filter, and the client's fixture for pytest-asyncio if that plugin is active."""
+    """Register the marker, and the client's fixture for pytest-asyncio if that plugin is active."""
     config.addinivalue_line("markers", "paxoskv(mode='paxos', nodes=3, api=False): the test's paxoskv cluster")
-    # The compiled build causes this warning when a coroutine is cancelled. As an error, it would end a simulated node.
-    config.addinivalue_line("filterwarnings", "ignore:.* signature of throw:DeprecationWarning:paxoskv.*")
     if config.pluginmanager.hasplugin("asyncio") or config.pluginmanager.hasplugin("pytest_asyncio.plugin"):
         import pytest_asyncio
 

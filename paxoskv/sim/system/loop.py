@@ -8,12 +8,14 @@ loop lets a process be paused or killed alone.
 import asyncio
 import contextvars
 import random
+import warnings
 from collections.abc import Callable, Coroutine
 from heapq import heappop, heappush
 from typing import Any, Final, NoReturn, Protocol
 
 import msgspec
 
+from paxoskv.core.build import COMPILED
 from paxoskv.wire.net.machine import Machine
 
 _START_UNIX_MS: Final = 1_800_000_000_000
@@ -42,6 +44,8 @@ class Scheduler:
 
     def run(self) -> None:
         """Run events until `is_stopped` is set or none is left."""
+        if COMPILED:  # mypyc's coroutines cause this warning when they are cancelled. As an error, it would end a node.
+            warnings.filterwarnings("ignore", ".* signature of throw", DeprecationWarning)
         events, outer = self.events, asyncio._get_running_loop()
         try:
             while events and not self.is_stopped:
