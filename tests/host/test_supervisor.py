@@ -290,7 +290,7 @@ def test_a_second_edit_overtakes_the_first(tmp_path):
         original = site.file.read_text()
         site.resize(3)
         site.copy()
-        eventually(lambda: all(site.log(host).count("is not a member yet") >= 2 for host in HOSTS))
+        eventually(lambda: all(f"node={7 + index} event=refused" in site.log(host) for index, host in enumerate(HOSTS)))
         edit = site.resize(2)
         site.copy()
         site.finish(edit)

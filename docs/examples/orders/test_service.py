@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from httpx import ASGITransport, AsyncClient
 from service import create_app
 
+from paxoskv import ConditionFailed, OutcomeUnknown
 from paxoskv.testing import Cluster, simulate
 
 
@@ -54,7 +55,9 @@ def test_orders_on_real_nodes(paxoskv_cluster: Cluster) -> None:
 def test_repeated_orders_reserve_once_under_random_faults() -> None:
     async def scenario(cluster: Cluster) -> None:
         async with instance() as one, instance() as two, cluster.connect(timeout=120) as kv:
-            await kv.put("stock/tea", 10)  # The long timeout outlasts the faults.
+            while not await kv.get("stock/tea"):  # The long timeout outlasts the faults, but a write's result may not.
+                with suppress(OutcomeUnknown, ConditionFailed):
+                    await kv.put("stock/tea", 10, if_version=0)
             for name in "abcdef":
                 assert list(await asyncio.gather(order(one, name), order(two, name))) == [200, 200]
             cluster.heal()
