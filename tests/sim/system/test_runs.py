@@ -103,6 +103,7 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
         unreached = set(RARE_BRANCHES[mode]).difference(
             GATEWAY_BRANCHES, PIPELINE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
         )
+        unreached -= {"fault spike", "spike refused"}  # Only default seeds have spikes. See test_overload.py.
     for report in map(simulations.simulate, [*FIRST_SEEDS.get((mode, flag), ()), *range(SEEDS_MAX)]):
         assert report.failure is None, f"paxoskv simulate --system {flag} --mode {mode} --seeds {report.seed}"
         totals.add(report)
