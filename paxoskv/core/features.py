@@ -5,6 +5,7 @@ from typing import Final
 CHECKED_READS: Final = "checked-reads"
 CLUSTER_MAP: Final = "cluster-map"
 GROUPED_RESENDS: Final = "grouped-resends"
+RECORD_REPAIR: Final = "record-repair"
 REPLICA_CHECKSUMS: Final = "replica-checksums"
 RETRYABLE_WRITES: Final = "retryable-writes"
 SCRIPT_RIGHTS: Final = "script-rights"
@@ -23,6 +24,7 @@ ALL: Final = (
     *BASELINE,
     CHECKED_READS,
     GROUPED_RESENDS,
+    RECORD_REPAIR,
     REPLICA_CHECKSUMS,
     SCRIPT_RIGHTS,
     SHORT_ACCEPTS,
