@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from paxoskv.core import blanks, features
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
@@ -80,6 +81,8 @@ class MemoryDisk:
         self.old_journal_end = 0
         """The position from 1 of the last row that an earlier release has written."""
         self.records: dict[bytes, bytes] = {}
+        self.ceiling: int | None = 0
+        """The highest promise that was ever written (H1). None stands for one that an earlier release has voided."""
         self.key_filter = MemoryFilter()
         self.peers: dict[int, str] = {}
         self.metadata: dict[str, str] = {}
@@ -107,6 +110,18 @@ class MemoryDisk:
             self.records[key] = self.earlier.pop(key)
             self.has_stale_rows = True
             self.has_stale_engine_row |= key == totals.ENGINE_KEY
+
+    def damage_row(self, key: bytes) -> None:
+        """Make a stored row fail its checksum until it is written again. Its key stays intact."""
+        assert key in self.records
+        self.unreadable.add(key)
+
+    @property
+    def allows_blanks(self) -> bool:
+        """Whether a blank may stand for a damaged row."""
+        is_paxos = self.identity is not None and self.identity.mode == "paxos"
+        has_feature = features.RECORD_REPAIR in self.metadata.get("features", "").split()
+        return is_paxos and has_feature and self.ceiling is not None
 
     def hide(self, keys: Iterable[bytes]) -> None:
         """Drop keys from the index."""
@@ -144,8 +159,8 @@ class MemoryDisk:
             self.user = None
 
 
-def _ignore(_sequence: int) -> None:
-    """The default commit callback."""
+def _ignore(_news: object) -> None:
+    """The default callback."""
 
 
 def _raise(error: BaseException) -> NoReturn:
@@ -184,6 +199,7 @@ class MemoryStorage:
         self.incarnation = disk.incarnation
         self.on_committed: Callable[[int], None] = _ignore
         self.on_failed: Callable[[BaseException], None] = _raise
+        self.on_damaged_row: Callable[[bytes], None] = _ignore
         self.disk_full = False
         self.journal_bytes = sum(map(len, disk.journal))
         self.record_count = len(disk.records)
@@ -211,6 +227,8 @@ class MemoryStorage:
         self._bytes_committed = 0
         self._record_writes = 0
         self._is_filter_sealed = False
+        self._reported: set[bytes] = set()
+        """The damaged rows that have been reported, and not written since."""
 
     # Faults
 
@@ -250,11 +268,23 @@ class MemoryStorage:
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         await self._until(lambda: not self._stalled)
         disk = self._alive()
-        disk.verify_rows(keys)
-        found = {key: disk.records.get(key) for key in keys}
+        damaged = self._find_blanks(keys)
+        found = {key: damaged.get(key) or disk.records.get(key) for key in keys}
         if not disk.is_large and None in found.values():
             disk.verify_index()
         return found
+
+    def _find_blanks(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Report the damaged rows among `keys`, and return their blanks. Raises Damaged if one cannot have a blank."""
+        disk = self._alive()
+        damaged = sorted(disk.unreadable.intersection(keys)) if disk.unreadable else []
+        if damaged and (totals.ENGINE_KEY in damaged or not disk.allows_blanks):
+            disk.verify_rows(damaged)
+        for key in damaged:
+            if key not in self._reported:
+                self._reported.add(key)
+                self.on_damaged_row(key)
+        return {key: blanks.encode_blank(disk.ceiling or 0) for key in damaged}
 
     def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
         records = self._alive().records
@@ -277,14 +307,14 @@ class MemoryStorage:
         records = self._alive().records
         keys = sorted(key for key in records if key and key >= start and (end is None or key < end))
         rows = SCAN_ROWS if limit is None else min(limit, SCAN_ROWS)
-        self._alive().verify_rows(keys[:rows])
+        damaged = self._find_blanks(keys[:rows])
         found: list[tuple[bytes, bytes]] = []
         size = 0
         for index, key in enumerate(keys):
             if index == rows or size >= SCAN_BYTES:
                 return found, keys[index - 1]
-            if records[key] >= record_min:
-                record = records[key][:HEAD_BYTES] if heads else records[key]
+            if (record := damaged.get(key) or records[key]) >= record_min:
+                record = record[:HEAD_BYTES] if heads else record
                 found.append((key, record))
                 size += len(key) + len(record)
         return found, None
@@ -293,7 +323,14 @@ class MemoryStorage:
         self, pause: Callable[[], Awaitable[None]], reads_disk: bool = False, reads_journal: bool = True
     ) -> None:
         await self._until(lambda: not self._stalled)
-        self._alive().verify(reads_rows=True, reads_journal=reads_journal)
+        disk = self._alive()
+        disk.verify(reads_rows=False, reads_journal=reads_journal)
+        self._find_blanks(disk.records)
+        if disk.has_stale_rows:
+            raise errors.damaged(_DATABASE, totals.MISMATCH)
+        if disk.ceiling is None:
+            promises = [blanks.promise_of(record) for key, record in disk.records.items() if key != totals.ENGINE_KEY]
+            disk.ceiling = max(promises, default=0)
 
     async def verify_index(self) -> None:
         await self._until(lambda: not self._stalled)
@@ -307,6 +344,9 @@ class MemoryStorage:
         disk = await self._writable()
         for key, record in records:
             disk.unreadable.discard(key)
+            self._reported.discard(key)
+            if record is not None and key != totals.ENGINE_KEY and disk.ceiling is not None:
+                disk.ceiling = max(disk.ceiling, blanks.promise_of(record))
             if record is not None and disk.records.get(key, record) != record:
                 disk.earlier[key] = disk.records[key]
             if record is None:

@@ -5,6 +5,10 @@ Storage keeps four things:
 - one opaque record per key, written by checkpoints (`write_records`), after which the journal is trimmed;
 - the engine's filter of the keys that have a record, which may be lost;
 - metadata: the node's identity, incarnation, membership and peers, and named values of the server.
+
+A *damaged row* fails its checksum on every read, although its key is intact. Where blanks are allowed, reads return
+`blanks.encode_blank(ceiling)` in its place until the key is written again (H10). Everywhere else it is corruption, and
+so is a damaged record of the engine itself. An I/O error never makes a blank.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -32,6 +36,8 @@ class Storage(Protocol):
     """Called after each commit with the highest durable sequence number. The default does nothing."""
     on_failed: Callable[[BaseException], None]
     """Called once, directly from the event loop. The default raises, so that the failure is logged."""
+    on_damaged_row: Callable[[bytes], None]
+    """Called with the key of a row that must be written again, once, from within the read or scrub that has found it."""
     peers: Mapping[int, str]
     """The storage uuid of each known peer, by node id."""
     metadata: Mapping[str, str]
@@ -86,7 +92,8 @@ class Storage(Protocol):
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         """Return the record of each key, or None if it has none. Commits do not delay reads.
 
-        To bound memory, the result may omit keys; request those again. Raises StorageError on corruption.
+        The result may omit keys, even all of them; request those again. That bounds memory, and keeps a row that is
+        being read again from delaying the others. Raises StorageError on corruption that no blank can stand for.
         """
         ...
 
@@ -94,7 +101,7 @@ class Storage(Protocol):
         """Read records while the event loop waits. Return None if that fails or would take longer than `seconds`.
 
         The result omits absent keys, long records, and keys beyond the first few hundred. Use `load` for those,
-        and after None: it also reports corruption, and takes over what a late read has found.
+        and after None: it also deals with damage, and takes over what a late read has found.
         """
         ...
 
@@ -122,7 +129,7 @@ class Storage(Protocol):
         `record_min` are filtered out, so a page can be empty. With `heads`, records may be truncated to HEAD_BYTES.
 
         A page examines at most `limit` keys (1 or more) and holds about 256 KiB, or one larger record. Raises
-        StorageError on corruption.
+        StorageError on corruption that no blank can stand for.
         """
         ...
 
@@ -132,7 +139,7 @@ class Storage(Protocol):
         """Verify the metadata, the index and the rows, and await `pause` between short steps.
 
         With `reads_disk`, this also finds damage that the operating system's cache hides. With `reads_journal`, it
-        verifies the untrimmed journal too.
+        verifies the untrimmed journal too. A row that reads as a blank is reported, and does not end the pass.
         Like every read, this raises Damaged only for what a repeated read confirms, and otherwise StorageError.
         """
 
