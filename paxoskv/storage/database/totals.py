@@ -10,7 +10,12 @@ therefore remains when the stale row is overwritten or deleted, and when the dat
 import sqlite3
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from paxoskv.storage.database.summary import Summary
 
 ROW: Final = "record_totals"
 KEPT_BY: Final = "record_totals_kept_by"
@@ -82,12 +87,20 @@ class Walk:
     new_rows: int = 0
     new_bytes: int = 0
     """How much has been inserted ahead of the walk since it began."""
+    summary: Summary | None = None
+    """Covers the same keys as `found`, if the walk reads rows and the writer lacks a summary."""
 
 
-def read_sum(database: sqlite3.Connection, keys: Sequence[bytes]) -> Sum:
-    """Add up the stored rows of distinct keys. The mask keeps a corrupt checksum from overflowing the sum."""
-    sql = f"""SELECT count(*), ifnull(sum(crc & 0xFFFFFFFF), 0)
-        FROM (VALUES {",".join(["(?)"] * len(keys))}) CROSS JOIN records ON key = column1"""
+def read_checksums(database: sqlite3.Connection, keys: Sequence[bytes]) -> list[int]:
+    """Return `position << 32 | checksum` for each of these distinct keys that has a row."""
     # The sqlite3 module binds a bytearray directly, but first looks for an adapter for bytes.
-    [row] = database.execute(sql, list(map(bytearray, keys)))
-    return Sum(*row)
+    [(found,)] = database.execute(_select_checksums(len(keys)), list(map(bytearray, keys)))
+    return msgspec.json.decode(f"[{found or ''}]", type=list[int])
+
+
+@lru_cache(maxsize=4)
+def _select_checksums(count: int) -> str:
+    """The result is one row, because each row would release the GIL. The mask confines a corrupt checksum."""
+    values = ",".join([f"({position << 32},?)" for position in range(count)])
+    return f"""SELECT group_concat(column1 | ifnull(crc & 0xFFFFFFFF, 0))
+        FROM (VALUES {values}) CROSS JOIN records ON key = column2"""

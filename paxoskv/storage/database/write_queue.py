@@ -15,7 +15,7 @@ from typing import Any
 
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import errors, health
-from paxoskv.storage.database import schema
+from paxoskv.storage.database import meta_seal, schema
 from paxoskv.storage.database.connection import Connection
 from paxoskv.storage.health import Health
 
@@ -119,13 +119,23 @@ class WriteQueue:
 
     async def write_meta(self, values: Mapping[str, int | str]) -> None:
         """Write rows of the `meta` table atomically. Call it only from a queued step."""
-        await self.execute(*schema.upsert_meta(values), pages=1)
-        self.meta.update(values)
+        rows = meta_seal.seal(self.meta, values)
+        await self.execute(*schema.upsert_meta(rows), pages=1)
+        self.meta.update(rows)
 
     async def delete_meta(self, names: Sequence[str]) -> None:
         """Delete rows of the `meta` table atomically. Call it only from a queued step."""
         self.meta = {name: value for name, value in self.meta.items() if name not in names}
-        await self.execute(f"DELETE FROM meta WHERE name IN ({','.join('?' * len(names))})", list(names), pages=1)
+        rows = meta_seal.seal(self.meta, {})
+
+        def transact(database: sqlite3.Connection) -> None:
+            database.execute("BEGIN IMMEDIATE")
+            database.execute(f"DELETE FROM meta WHERE name IN ({','.join('?' * len(names))})", list(names))
+            database.execute(*schema.upsert_meta(rows))
+            database.commit()
+
+        await self.change(transact, pages=1)
+        self.meta.update(rows)
 
     def record_checkpoint(self, frames: int) -> None:
         """Reset the WAL size estimate after a checkpoint attempt that found `frames` frames (0 if unknown)."""
