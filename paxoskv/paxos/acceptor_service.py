@@ -196,7 +196,7 @@ class AcceptorService:
         items: list[Fetched] = []
         size = 0
         for fetch, version, register in zip(here, versions, registers, strict=True):
-            items.append(Fetched(fetch.number, version, register))
+            items.append(Fetched(fetch.number, version if register else 0, register))  # (H5) A blank has no value.
             size += len(register)
             if size > self._context.capacity.batch_bytes:
                 _SPLITS_REGISTERS.hit()

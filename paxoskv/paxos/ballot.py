@@ -44,6 +44,18 @@ def ballot_of(version: int) -> int:
     return version >> STEP_BITS
 
 
+def bound_above(ballot: int) -> int:
+    """The bound of a blank that may have promised this ballot (H2). Raises ValueError if no round is left for one."""
+    if round_of(ballot) >= ROUND_MAX:
+        raise ValueError("a damaged record cannot be repaired, because some key has used the last ballot")
+    return start_of_round(round_of(ballot) + 1)
+
+
+def is_bound(version: int) -> bool:
+    """Whether a replica has reported a blank's bound in place of a vote (H5)."""
+    return version != 0 and not version & STEP_MAX
+
+
 def show_ballot(ballot: int) -> str:
     """`3.1` for round 3 of node 1, `-` for none."""
     return f"{round_of(ballot)}.{node_of(ballot)}" if ballot else "-"

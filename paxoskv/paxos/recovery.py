@@ -57,6 +57,8 @@ class Recovery:
         """The map state that was in storage at startup."""
         self._replayed = 0
         """Progress through the entries passed to `replay`."""
+        self._shared_ballot = 0
+        """The floor or reservation that the bounds of all blanks are known to exceed."""
 
     def restore_floor(self, blob: bytes | None) -> None:
         """Install the value that storage holds under `FLOOR_KEY`."""
@@ -86,9 +88,28 @@ class Recovery:
             # Evicting earlier would discard prefetched records before their use.
             self._records.evict()
         self._replayed = 0
+        self._raise_all_bounds()
         self._context.note_floor(ballots.ballot_of(self._acceptor.floor))
         self._context.note_floor(self._acceptor.promise_floor)
         return []
+
+    def _raise_all_bounds(self) -> None:
+        """Keep the blanks above the floor and the reservation, which the replay has raised since their load (H2)."""
+        if self._shared_ballot != self._acceptor.shared_ballot:
+            self._shared_ballot = self._acceptor.shared_ballot
+            for key in self._records.blanks:
+                if (record := self._records.resident.get(key)) is not None and record.is_blank:
+                    record.raise_bound(self._shared_ballot)
+
+    def _raise_bounds_above(self, entry: Proposals | Shortened | GcRequest | SyncPage) -> None:
+        """Make the blanks among the entry's keys refuse it, and cover what it has promised or voted for (H8).
+
+        A blank has no base for a short Accept and gives no promise, so it could not follow the journal.
+        """
+        ballot = _highest_ballot(entry)
+        for key in _keys_of(entry):
+            if (record := self._records.resident[key]).is_blank:
+                record.raise_bound(ballot)
 
     def _missing_of(self, journal: Sequence[Message]) -> list[bytes]:
         """Return the records that the next entry needs loaded and, if there are any, more to prefetch."""
@@ -111,6 +132,8 @@ class Recovery:
         if self._is_checkpointed(message):
             _SKIPS_ENTRY.hit()
             return
+        if self._records.blanks and not isinstance(message, MapState | Purged):
+            self._raise_bounds_above(message)
         if isinstance(message, MapState):
             self._maps.restore(message)
         elif isinstance(message, Purged):
@@ -173,6 +196,16 @@ class Recovery:
                     blobs[index] = (key, kept)
                     self._records.mark_dirty(self._records.resident[key])
         return blobs
+
+
+def _highest_ballot(entry: Proposals | Shortened | GcRequest | SyncPage) -> int:
+    if isinstance(entry, Shortened):
+        entry = entry.request
+    versions = entry.accept_versions if isinstance(entry, Proposals) else entry.versions
+    promises = entry.prepare_ballots if isinstance(entry, Proposals) else ()
+    if isinstance(entry, SyncPage):
+        promises = entry.promised
+    return max(ballots.ballot_of(max(versions, default=0)), max(promises, default=0))
 
 
 def _keys_of(entry: Message) -> Sequence[bytes]:

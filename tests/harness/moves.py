@@ -85,6 +85,17 @@ class MovingCluster(Cluster):
         self.end_iteration(home)
         self.run_among(nodes, 2.0, drop)
 
+    def evict(self, node, key=KEY):
+        """Move the record from the node's cache to its disk, and return what is stored."""
+        self.run_among(seconds=0.02)
+        self.checkpoint(node)
+        records = self.engine(node).records
+        limit, records.cache_bytes = records.cache_bytes, 1
+        while key in records.resident:
+            records.evict()
+        records.cache_bytes = limit
+        return self.nodes[node].disk.records[key]
+
     def record(self, number, key=KEY):
         resident = self.engine(number).records.resident.get(key)
         return resident or Records(0).admit(key, self.nodes[number].disk.records.get(key))

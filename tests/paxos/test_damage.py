@@ -16,20 +16,8 @@ catches = RULES.catches
 COMPARE = "paxos.maintain.differences:Differences.compare"
 
 
-def evict(cluster, node, key=KEY):
-    """Move the record from the node's cache to its disk, and return what is stored."""
-    cluster.run_among(seconds=0.02)
-    cluster.checkpoint(node)
-    records = cluster.engine(node).records
-    limit, records.cache_bytes = records.cache_bytes, 1
-    while key in records.resident:
-        records.evict()
-    records.cache_bytes = limit
-    return cluster.nodes[node].disk.records[key]
-
-
 def overwrite(cluster, node, blob, key=KEY):
-    evict(cluster, node, key)
+    cluster.evict(node, key)
     cluster.nodes[node].disk.records[key] = blob
 
 
@@ -90,7 +78,7 @@ def test_a_value_does_not_return_if_a_confirmed_tombstone_is_lost_before_its_dro
     cluster = MovingCluster(capacity=Capacity(tombstones=1))
     key = key_where(cluster.map(1), lambda _, home: home == 1)
     cluster.put(ABC, b"deleted", key)
-    earlier = evict(cluster, damaged, key)
+    earlier = cluster.evict(damaged, key)
     cluster.call(ABC, DELETE, key=key)
     cluster.run_among(seconds=0.1)
     cluster.engine(1).tombstone_gc.offer(key, cluster.record(1, key).accepted)
@@ -111,7 +99,7 @@ def diverged(nodes=3):
     cluster = MovingCluster(nodes, sweeps=True, take_over=True)
     for key in (b"a", b"b", b"c", b"d", KEY, b"z"):
         cluster.put(cluster.up, bytes(2000) + b"=100", key)
-    overwrite(cluster, 1, evict(cluster, 1).replace(b"=100", b"=900"))
+    overwrite(cluster, 1, cluster.evict(1).replace(b"=100", b"=900"))
     return cluster
 
 
@@ -145,7 +133,7 @@ def test_only_a_majority_of_all_replicas_outvotes_one(nodes):
 def test_a_replica_that_is_only_behind_is_repaired_and_not_named():
     cluster = MovingCluster(sweeps=True, take_over=True)
     cluster.put(ABC, b"old")
-    earlier = evict(cluster, 1)
+    earlier = cluster.evict(1)
     version = cluster.put(ABC, b"new")
     overwrite(cluster, 1, earlier)
     assert compare(cluster, 2) == {}

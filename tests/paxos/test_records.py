@@ -5,6 +5,7 @@ import tracemalloc
 
 import pytest
 
+from paxoskv.core.blanks import encode_blank
 from paxoskv.core.records.cache import DIRTY
 from paxoskv.paxos import register
 from paxoskv.paxos.records import RECORD_BYTES, Record, Records
@@ -33,12 +34,12 @@ def filled(cache_bytes: int, count: int) -> Records:
 
 def test_a_record_round_trips() -> None:
     record = Record(b"k")
-    record.promised, record.accepted = 5, 7
+    record.promised = 5
     again = Record.from_blob(b"k", record.to_blob())
-    assert (again.promised, again.accepted, again.register) == (5, 7, b"")
+    assert (again.promised, again.accepted, again.register) == (5, 0, b"")
 
 
-@pytest.mark.parametrize("blob", [b"", b"123", bytes(15), bytes(16) + b"\x05"])
+@pytest.mark.parametrize("blob", [b"", b"123", bytes(15), bytes(16) + b"\x05", encode_blank(5)])
 def test_a_damaged_record_is_refused(blob: bytes) -> None:
     with pytest.raises(ValueError, match=r"damaged|register"):
         Record.from_blob(b"k", blob)

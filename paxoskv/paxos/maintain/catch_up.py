@@ -16,7 +16,7 @@ not count, so a pass ends under any load.
 from typing import Final
 
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.ballot import VERSION_MAX
+from paxoskv.paxos.ballot import VERSION_MAX, is_bound
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.walk import Comparison, Walk
@@ -165,7 +165,7 @@ class CatchUp(Component):
         holders: dict[bytes, int] = {}
         for peer in self._sources:
             for key, version in comparison.versions(peer).items():
-                if context.is_local(key):
+                if context.is_local(key) and not is_bound(version):  # A blank's repair writes to all replicas.
                     listed.add(key)
                     # Nothing satisfies an unknown version, so the key waits for a recheck.
                     newest = version or VERSION_MAX

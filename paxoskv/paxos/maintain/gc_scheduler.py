@@ -7,6 +7,7 @@ turn them into tombstones, and `tombstone_gc` removes those.
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from paxoskv.core.blanks import promise_of
 from paxoskv.core.operations import Operation
 from paxoskv.core.records.expiry import ExpiryScheduler
 from paxoskv.core.records.sweep import Findings, Sweep
@@ -18,7 +19,7 @@ from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
-from paxoskv.paxos.records import Record, head, promise
+from paxoskv.paxos.records import Record, head
 from paxoskv.paxos.register import expiry, has_guard, is_tombstone
 
 # Time past its expiry after which any node deletes a value, if its writer is unreachable or reachable. A reachable
@@ -80,7 +81,7 @@ class GcScheduler(Component):
             if (record := self._resident.get(key)) is not None:
                 promised, version, register = record.promised, record.accepted, record.register
             elif key in blobs:
-                promised, (version, register) = promise(blobs[key]), head(blobs[key])
+                promised, (version, register) = promise_of(blobs[key]), head(blobs[key])
             else:
                 continue
             if not version:

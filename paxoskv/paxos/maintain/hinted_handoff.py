@@ -212,7 +212,7 @@ class HintedHandoff(Component):
                 # Send only durable state (D1).
                 [version], [register] = self._acceptor.store.read([key])
                 size += len(register)
-                if not self._renews(peer, key, version) and version:
+                if not self._renews(peer, key, version) and register:  # (H5) A blank has none.
                     sent[key] = version
                     self._write_back.accept(peer, key, version, register, self)
             if missing:

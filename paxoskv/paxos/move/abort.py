@@ -134,6 +134,8 @@ class Abort:
             return False
         if sender in self.replies or sender not in self._voters():
             return False  # This includes the refusal of a repeated Prepare.
+        if refusals and refusals[0].promised < min(self.request.prepare_ballots, default=0):
+            return False  # (H3) The replica has a blank, and the others may still be a majority.
         if refusals:
             self._round = max(self._round, ballots.round_of(refusals[0].promised))
             self.clear()

@@ -6,6 +6,7 @@ from typing import Any
 
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.cluster.quorum import majority
+from paxoskv.paxos.ballot import is_bound
 from paxoskv.paxos.messages import SyncPage
 from paxoskv.paxos.register import EMPTY
 
@@ -15,14 +16,15 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
 
     The senders must include a majority of each key's old replicas. A register is stored only if such a majority reports
     it, so that it is chosen. A copy of any other would be a vote that could make it look chosen after a higher ballot
-    has superseded it.
+    has superseded it. A key that is blank on any page is disputed, and its bound is stored as a promise (H7).
 
     The node compares its own vote with the sources' only for the keys that the result lists. A key is left out if the
     node's own page shows that it already had the sources' vote and all their promises. Any vote that it has cast since
     then keeps those promises. They include the promise floor, so every key is listed if the own page had a lower one.
     """
     shortest = min(pages.values(), key=lambda page: (page.following is None, page.following or b""))
-    differing = _differing_keys(pages.values(), shortest)
+    blanks = _blank_keys(pages.values(), shortest.following)
+    differing = _differing_keys(pages.values(), shortest) | blanks
     reports: dict[bytes, list[tuple[int, int, bytes, int]]] = {}
     for sender, page in pages.items() if differing else ():
         for key, ballot, version, register in _rows(page):
@@ -39,7 +41,7 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
         for report in reported:
             votes += report[0] == version
             promised = max(promised, report[1])
-        if version and votes < majority(placement.replicas(key).old):
+        if key in blanks or (version and votes < majority(placement.replicas(key).old)):
             disputed.append(key)
             version, register = 0, EMPTY
         # A replica that stays usually has the record already, and need not load it.
@@ -64,6 +66,12 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
 
 def _rows(page: SyncPage) -> Iterator[tuple[bytes, int, int, bytes]]:
     return zip(page.keys, page.promised, page.versions, page.registers, strict=True)
+
+
+def _blank_keys(pages: Iterable[SyncPage], end: bytes | None) -> set[bytes]:
+    """Return the keys before `end` that are blank on some page."""
+    rows = [row for page in pages if not all(page.registers) for row in _rows(page)]
+    return {key for key, _, version, _ in rows if is_bound(version) and (end is None or key < end)}
 
 
 def _differing_keys(pages: Iterable[SyncPage], shortest: SyncPage) -> set[bytes]:

@@ -104,7 +104,8 @@ class FastPath:
         for record in records:
             if record.key in forwarded and forwarded[record.key] <= self._context.now:
                 del forwarded[record.key]
-            if record.owned or not voting or record.key in forwarded or len(record.register) > LARGE_BYTES:
+            is_usable = voting and not record.is_blank and len(record.register) <= LARGE_BYTES  # (H3)
+            if record.owned or not is_usable or record.key in forwarded:
                 self.demote((record,))
             elif record.fast_write is not None and record.fast_batch is None:
                 wanted[record] = None

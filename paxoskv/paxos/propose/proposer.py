@@ -507,7 +507,7 @@ class Proposer(Component):
         if state.identity_wanted and state.attempt and not state.in_doubt:
             # Reads cannot be forwarded. Without backoff, two readers could preempt each other forever.
             self.back_off(state)
-        elif not by_floor and promised > state.ballot and owner != self._context.node:
+        elif not by_floor and promised > state.ballot and owner not in (0, self._context.node):  # A bound has no owner.
             self.forwarder.forward(state, promised)
         else:
             self.back_off(state)

@@ -270,6 +270,8 @@ class Rounds:
                 return
             if refusal.promised > ballot or refusal.by_floor:
                 self._host.on_preempted(state, refusal.promised, refusal.by_floor)
+            elif refusal.promised < ballot:
+                return  # (H3) The replica has a blank. The others may still be a quorum, and the Accept repairs it.
             elif durable_at is not None and not state.promises.has_vote(durable_at):
                 # The replica promised this ballot earlier, and that reply was lost.
                 self._host.renew_ballot(state)

@@ -16,6 +16,7 @@ from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.stamps import Stamp, StampedGet
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.ballot import is_bound
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
@@ -61,6 +62,8 @@ class Reader(Component):
         self._load = storage.load
         self.asks_for_bounds = False
         """All members understand `StampedReads`."""
+        self.expects_blanks = False
+        """This process has loaded a blank. Until then, reads save the search for bounds among the local versions."""
         self._pins = Pins(context, propose_read)
         self.pending: dict[tuple[ReplicaSet, bool], PendingReads] = {}
         self._batches: dict[int, ReadBatch] = {}
@@ -243,13 +246,15 @@ class Reader(Component):
         """Answer the keys for which a quorum reports the local version. Returns whether any key remains."""
         others = [versions for versions in batch.answers.values() if versions != own]
         rows = zip(batch.wanted, batch.own, strict=True)
-        if not others:
+        # (H5) Equal bounds are no agreement.
+        blanks = [index for index, version in enumerate(own) if is_bound(version)] if self.expects_blanks else []
+        if not others and not blanks:
             del self._batches[batch.number]
             self._answer(batch, rows)
             return False
         # Under write load most large batches have a mismatch, which should not delay the other keys.
         differing = [index for versions in others for index, version in enumerate(versions) if version != own[index]]
-        left = batch.partial = dict.fromkeys(sorted(differing))
+        left = batch.partial = dict.fromkeys(sorted(differing + blanks))
         self._answer(batch, [row for index, row in enumerate(rows) if index not in left])
         return True
 

@@ -58,6 +58,9 @@ class ReadRepair:
             # A replica without a record may have collected a tombstone newer than `highest` that was chosen before
             # this read began. No later reply could rule that out.
             self.give_up(key_read, take=True)
+        elif any(map(ballots.is_bound, column)):
+            # (H5) The blank may hide the latest write. Phase 1 finds that without it, and phase 2 replaces it.
+            self.give_up(key_read, take=True)
         else:
             self.proceed(key_read)
 

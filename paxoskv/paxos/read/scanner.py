@@ -279,7 +279,8 @@ class Scanner(Component):
             agreed, sources = reports[context.placement.replicas(key)]
             register = sources.get(key)
             known = None
-            if register is not None and agreed.get(key) and not registers.has_guard(register):
+            # (H5) A blank has no register, so its key is read even if all bounds are equal.
+            if register and agreed.get(key) and not registers.has_guard(register):
                 known = registers.user_view(register)
                 if known[0] is None:
                     continue
