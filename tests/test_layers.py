@@ -206,9 +206,12 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
 
 
 def test_the_clients_failure_policy_uses_no_clock_or_io() -> None:
-    source = (PACKAGE / "client/policy.py").read_text(encoding="utf-8")
-    assert not impure_uses(source)
-    assert "from paxoskv" not in source
+    paths = sorted((PACKAGE / "client/policy").glob("*.py"))
+    assert paths
+    for path in paths:
+        source = path.read_text(encoding="utf-8")
+        assert not impure_uses(source), path
+        assert source.count("from paxoskv") == source.count("from paxoskv.client.policy."), path
 
 
 @pytest.mark.parametrize(

@@ -904,6 +904,7 @@ async def test_an_unresponsive_node_is_avoided_until_it_responds(pair: Pair) -> 
 async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     """The old connection may lead to a machine that has lost power."""
     monkeypatch.setattr("paxoskv.client.policy.SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr("paxoskv.client.policy.health.SILENCE_S_MAX", 0.05)
     first, _ = pair
     async with both(pair) as kv:
         first.hang = True
@@ -915,6 +916,7 @@ async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkey
 async def test_status_calls_also_trigger_reconnection(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a monitor would report a node as down for minutes after it came back at another address."""
     monkeypatch.setattr("paxoskv.client.policy.SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr("paxoskv.client.policy.health.SILENCE_S_MAX", 0.05)
     async with paxoskv.connect(node.address) as kv:
         node.hang = True
         assert not (await kv.status(timeout=0.02))[0]["up"]

@@ -145,7 +145,8 @@ def test_close_fails_calls_of_other_threads_with_the_right_outcome(
     """No call may wait forever on a stopped event loop."""
     # Probes and hedges would count as calls, and a suspected node gets no writes.
     monkeypatch.setattr("paxoskv.client.policy.CHECK_S", 3600)
-    monkeypatch.setattr("paxoskv.client.policy._DELAYS_S_MIN", (3600,) * 4)
+    monkeypatch.setattr("paxoskv.client.policy.health.CHECK_S", 3600)
+    monkeypatch.setattr("paxoskv.client.policy.hedging._DELAYS_S_MIN", (3600,) * 4)
     monkeypatch.setattr("paxoskv.client.nodes.link.CONNECT_S", 60)
     threaded.do(switch("hang", True))
     kv = connect(threaded)

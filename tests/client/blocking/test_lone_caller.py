@@ -82,8 +82,8 @@ def steady(monkeypatch):
     """Keep a slow machine from ending loans: they do not expire, and no reply is overdue or counts as slow."""
     monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
     monkeypatch.setattr(caller, "TERM_S", 10 * WAIT_S)
-    monkeypatch.setattr("paxoskv.client.policy._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
-    monkeypatch.setattr("paxoskv.client.policy._SLOW_S", WAIT_S)
+    monkeypatch.setattr("paxoskv.client.policy.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
+    monkeypatch.setattr("paxoskv.client.policy.health._SLOW_S", WAIT_S)
 
 
 def borrow(kv, key):

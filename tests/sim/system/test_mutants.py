@@ -325,7 +325,7 @@ TRIAL_CASES = [
         ),
         (
             "a queued transaction counts as slow",
-            {"client.policy:Progress._latest_progress": lambda self, request, probe: -math.inf},
+            {"client.policy.progress:Progress._latest_progress": lambda self, request, probe: -math.inf},
             ("copies", "progress"),
             "transact-burst",
             BOTH,

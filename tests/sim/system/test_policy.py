@@ -6,6 +6,7 @@ This file also has such tests on a simulated cluster that belong to no other fil
 import asyncio
 import contextlib
 import inspect
+import pkgutil
 import re
 import sys
 from math import inf
@@ -36,7 +37,7 @@ NEUTRAL = {
     "DEADLINE_PARTS": [1, 8, 0.2],
     "_PART_S_MIN": [0, 0.12],
     "_LAST_ATTEMPT_S": [0],
-    "_SLACK_S_MAX": [1e9],
+    "SLACK_S_MAX": [1e9],
     "_UPLOAD_TIMES": [0],
     "_BUSY_S_MAX": [(inf, inf, inf, inf)],
     "_QUEUED_LIMIT_S_MAX": [0],
@@ -83,12 +84,20 @@ NEUTRAL = {
     "_QUEUE_PATIENCE_S_MIN": [0],
 }
 REQUEST_CLASSES = {"WRITE", "READ", "SCAN", "TRANSACTION", "_MANY_KEYS"}
-CONSTANTS = [name for name in vars(policy) if name.isupper() and name not in REQUEST_CLASSES]
+MODULES = [getattr(policy, each.name) for each in pkgutil.iter_modules(policy.__path__)]
+CONSTANTS = {
+    name: module
+    for module in MODULES
+    for name in re.findall(r"^([A-Z_]+)(?::| =)", inspect.getsource(module), re.MULTILINE)
+    if name not in REQUEST_CLASSES
+}
+"""The module that defines each constant."""
 
 
 def named_test(constant):
     """Return the test that the constant's docstring names."""
-    [docstring] = re.findall(rf'^{constant}: [^\n]*\n"""(.*?)"""', inspect.getsource(policy), re.MULTILINE | re.DOTALL)
+    source = inspect.getsource(CONSTANTS[constant])
+    [docstring] = re.findall(rf'^{constant}: [^\n]*\n"""(.*?)"""', source, re.MULTILINE | re.DOTALL)
     [name] = re.findall(r"Test: (\w+)", docstring)
     modules = modelled, test_health, test_resends, test_busy_keys, test_slow_or_dead, test_standbys, test_throttling
     [test] = [names[name] for names in (globals(), *map(vars, modules)) if name in names]
@@ -102,10 +111,10 @@ def test_every_constant_names_a_test():
 
 @pytest.mark.parametrize("constant", NEUTRAL)
 def test_a_constants_test_fails_without_it(constant, monkeypatch):
-    test, usual = named_test(constant), getattr(policy, constant)
+    test, usual = named_test(constant), getattr(CONSTANTS[constant], constant)
     neutral, *arguments = NEUTRAL[constant]
     for name, module in list(sys.modules.items()):
-        is_user = module is policy or (name.startswith("paxoskv.client.") and not constant.startswith("_"))
+        is_user = module is CONSTANTS[constant] or (name.startswith("paxoskv.client.") and not constant.startswith("_"))
         if is_user and vars(module).get(constant) is usual:
             monkeypatch.setattr(module, constant, neutral)
     with pytest.raises(AssertionError) as failure:

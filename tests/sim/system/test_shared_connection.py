@@ -127,7 +127,7 @@ def test_gateways_do_not_take_turns_on_a_key_that_all_requests_use(common):
 @rules.catches(
     "hedge",
     "a silent node gets time for each key",
-    "client.policy:Hedging.limits",
+    "client.policy.hedging:Hedging.limits",
     "elif request.keys_s",
     "elif False",
     "paused",

@@ -166,7 +166,7 @@ def test_an_upload_over_a_thin_link_is_sent_about_once(mode, count, size, bits_p
 @catches(
     "progress",
     "replication is no reason",
-    "client.policy:Progress._latest_progress",
+    "client.policy.progress:Progress._latest_progress",
     "probe.is_replicating",
     "0",
     "raft",
@@ -393,7 +393,7 @@ def test_queued_transactions_get_no_copies_while_the_queue_moves():
     run(script)
 
 
-@catches("progress", "an old answer counts", "client.policy:Progress._read_probe", "< call_progress_at", "< 0")
+@catches("progress", "an old answer counts", "client.policy.progress:Progress._read_probe", "< call_progress_at", "< 0")
 def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy():
     async def script(stage, kv):
         await warm_up(kv)
@@ -417,7 +417,7 @@ def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy()
 @catches(
     "progress",
     "a late answer is progress",
-    "client.policy:Progress._latest_progress",
+    "client.policy.progress:Progress._latest_progress",
     "probe.sent_at < self._received_at",
     "True",
     3,

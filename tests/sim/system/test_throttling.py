@@ -10,7 +10,7 @@ from paxoskv.client.policy import WRITE
 from paxoskv.sim.system.disk import CHANNELS
 from sim.system.scripted import run
 
-PROBATION = "client.policy:Probation."
+PROBATION = "client.policy.probation:Probation."
 rules = Rules()
 catches = rules.catches
 
@@ -107,7 +107,9 @@ def test_a_client_returns_to_its_chosen_node_although_the_path_has_become_longer
     run_with_even_disks(script)
 
 
-@catches("backoff", "outlasts_stall", "client.policy:Backoff.record_latency", "seconds < self._prompt_s or ", "")
+@catches(
+    "backoff", "outlasts_stall", "client.policy.backoff:Backoff.record_latency", "seconds < self._prompt_s or ", ""
+)
 def test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_failover():
     async def script(stage, kv):
         calls = []
@@ -162,7 +164,9 @@ def test_the_latency_of_a_slow_node_is_learned_only_if_all_are_slow():
     run(script)
 
 
-@catches("probation", "own_times", "client.policy:_next_multiple", " - connection.time_ms(time) % step_ms", "")
+@catches(
+    "probation", "own_times", "client.policy.probation:_next_multiple", " - connection.time_ms(time) % step_ms", ""
+)
 def test_clients_that_left_at_different_times_share_a_successor_and_return_together():
     async def script(stage, kv):
         async with stage.connect() as second, stage.connect() as third:

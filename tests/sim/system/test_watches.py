@@ -760,7 +760,7 @@ def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
     run(script)
 
 
-@catches("W7", "client.policy:Health.begin_checks", "= monotonic + _GAP_S", "= math.inf")
+@catches("W7", "client.policy.health:Health.begin_checks", "= monotonic + _GAP_S", "= math.inf")
 def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
     async def script(stage, _):
         async def write(_):
