@@ -167,7 +167,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'Node {{ $labels.member }} has rejoined after damage to its files. Check its disk.'
+          summary: 'Node {{ $labels.member }} has repaired damaged files, or has rejoined after damage. Check its disk.'
       - alert: PaxoskvNodeIdsLow
         expr: group by (job, cluster) (paxoskv_finding{kind="node-ids-low"})
         for: 15m

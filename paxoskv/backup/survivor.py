@@ -14,8 +14,9 @@ import msgspec
 
 from paxoskv.backup.journal_remains import JournalRemains
 from paxoskv.backup.log_pieces import LogPieces, Position
+from paxoskv.backup.replaced_rows import read_replaced_rows
 from paxoskv.backup.rescue import Damage, lacks_totals, rescue
-from paxoskv.core import guard
+from paxoskv.core import blanks, guard
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.errors import ProtocolError, StorageError
@@ -30,7 +31,7 @@ from paxoskv.raft import records as raft_records
 from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.messages import Message
-from paxoskv.server.admin.stored_versions import read_versions
+from paxoskv.server.admin.stored_versions import bound_version, read_versions
 from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
 from paxoskv.server.peers import evidence
@@ -68,6 +69,10 @@ class Survivor(ABC):
     def __init__(self, directory: Path, storage: SqliteStorage, damage: Damage, remains: JournalRemains | None) -> None:
         """`remains` is None unless damage is being skipped."""
         self._remains = remains
+        self._is_whole = not damage.problems
+        """Whether the files themselves are intact. They may still hold blanks."""
+        self._lost_version = 0
+        """A bound on the versions that blanks have hidden."""
         self.damage = damage
         self.directory = directory
         self.storage = storage
@@ -114,7 +119,7 @@ class Survivor(ABC):
 
     def _commits(self) -> int:
         """Return the most commits that the directory may have had. Damage is judged separately."""
-        return sys.maxsize if self.damage.problems else self.storage.boundary()
+        return self.storage.boundary() if self._is_whole else sys.maxsize
 
     @abstractmethod
     async def recover(self) -> None:
@@ -145,7 +150,7 @@ class Survivor(ABC):
 
     async def highest_version(self) -> int:
         """Return a bound on all versions that the node has seen."""
-        highest = 0
+        highest = self._lost_version
         start: bytes | None = b""
         while start is not None:
             part = await read_versions(self.storage, start, self.cluster_map.version_floor)
@@ -165,6 +170,29 @@ class Survivor(ABC):
 
 class PaxosSurvivor(Survivor):
     """As in phase 1, the highest accepted version of each key wins."""
+
+    async def remove_blanks(self, scratch: Path) -> None:
+        """Turn the copy's blanks into damaged keys, before `recover`. Raises StorageError unless damage is skipped.
+
+        As for any damaged key, a row from before a rebuild or a vote in the journal may then supply a stale value.
+        """
+        keys: list[bytes] = []
+        last: bytes | None = b""
+        while last is not None:
+            page, last = await self.storage.scan(after(last), None, b"", heads=True)
+            for key, head in page:
+                if blanks.is_blank(head):
+                    keys.append(key)
+                    self._lost_version = max(self._lost_version, bound_version(head))
+        if not keys:
+            return
+        problem = f"has lost keys to damage, and has not repaired them (blank keys: {len(keys):,})"
+        if self._remains is None:
+            raise datafile.refusal(self.directory, problem)
+        self.damage.problems.append(f"{self.directory} {problem}")
+        self.damage.keys.update(keys)
+        earlier = read_replaced_rows(self.directory, keys, scratch)
+        await self.storage.write_records([(key, earlier.get(key)) for key in keys])
 
     async def recover(self) -> None:
         engine = PaxosEngine(self.node, self.storage.incarnation, self.cluster_map, random.Random(0), **_ENGINE_OPTIONS)
@@ -325,7 +353,10 @@ async def open_copy(
             damage.is_unverified = lacks_totals(_verify_totals(copy / datafile.FILE, directory, report))
         storage = await SqliteStorage.open(opened, identity)
         try:
-            yield (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage, remains)
+            survivor = (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage, remains)
+            if isinstance(survivor, PaxosSurvivor):
+                await survivor.remove_blanks(scratch)
+            yield survivor
         finally:
             await storage.close()
     except StorageError as error:

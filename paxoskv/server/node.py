@@ -94,6 +94,8 @@ class Node:
             self.exposure,
             self.dispatcher.admission,
         )
+        if self.monitor.repairs is not None:
+            self.monitor.repairs.register(self.dispatcher.calls)
         MemberCalls(context, storage, self.cluster, self.members, self.dispatcher.execute).register(
             self.dispatcher.calls
         )

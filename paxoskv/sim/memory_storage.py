@@ -10,13 +10,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from paxoskv.core import blanks, features
+from paxoskv.core import blanks
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage import errors
 from paxoskv.storage.contract import Saved
-from paxoskv.storage.database import seal, totals
+from paxoskv.storage.database import seal, summary, totals
 from paxoskv.storage.database.reserved import ReservedKeys
 from paxoskv.storage.directory import datafile
 
@@ -119,9 +119,9 @@ class MemoryDisk:
     @property
     def allows_blanks(self) -> bool:
         """Whether a blank may stand for a damaged row."""
-        is_paxos = self.identity is not None and self.identity.mode == "paxos"
-        has_feature = features.RECORD_REPAIR in self.metadata.get("features", "").split()
-        return is_paxos and has_feature and self.ceiling is not None
+        if self.identity is None or self.membership is None or self.ceiling is None:
+            return False
+        return summary.can_repair_blanks(self.identity.mode, self.membership, self.metadata)
 
     def hide(self, keys: Iterable[bytes]) -> None:
         """Drop keys from the index."""

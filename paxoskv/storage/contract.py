@@ -37,7 +37,7 @@ class Storage(Protocol):
     on_failed: Callable[[BaseException], None]
     """Called once, directly from the event loop. The default raises, so that the failure is logged."""
     on_damaged_row: Callable[[bytes], None]
-    """Called with the key of a row that must be written again, once, from within the read or scrub that has found it."""
+    """Called once with the key of a row that must be written again, from the read or scrub that has found it."""
     peers: Mapping[int, str]
     """The storage uuid of each known peer, by node id."""
     metadata: Mapping[str, str]

@@ -8,6 +8,8 @@ from msgspec import Meta, Struct
 STOPPING: Final = -1
 """The stop ticket of a node that has begun to stop. It comes before all others."""
 REFUSALS_WINDOW_S: Final = 10
+BLANK_KEYS: Final = "blank-keys"
+"""The call that returns some of a node's `lasting_blanks`. Only admins may make it, because it reveals keys."""
 
 
 class Condition(Struct):
@@ -20,6 +22,13 @@ class Condition(Struct):
     """When it last finished verifying its journal, index and rows, in seconds since the Unix epoch."""
     damage_rejoins: int = 0
     """How often its directory has rejoined after damage, by the number of its `damaged-*` subdirectories."""
+    damaged_rows: int = 0
+    rebuilds: int = 0
+    """Paxos: the damaged rows that it has found while running, and how often a start has rebuilt its database."""
+    damaged_at: float | None = None
+    """When either last happened, in seconds since the Unix epoch. All three survive a restart."""
+    lasting_blanks: int = 0
+    """Paxos: how many of its keys are blank, and wait in vain for a repair."""
     tombstones: int | None = None
     """The tombstones that its latest sweep has found. In Raft mode only the leader sweeps."""
     differing: tuple[int, ...] = ()

@@ -2,18 +2,26 @@
 
 import asyncio
 import json
+from typing import Final
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from paxoskv.cli import ABSENT_OR_CONFLICT, DEFINITE_ERROR, json_option
 from paxoskv.cli.cluster.selection import select_members
 from paxoskv.cli.cluster.status import print_findings, survey
-from paxoskv.cli.data.keys import endpoints_option, timeout_option
+from paxoskv.cli.data.keys import endpoints_option, escaped, timeout_option
+from paxoskv.client.client import connect
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import Member
-from paxoskv.core.errors import AuthenticationFailed
-from paxoskv.server.monitoring.health import check_stop, judge
+from paxoskv.core.errors import AuthenticationFailed, PaxosKVError
+from paxoskv.server.monitoring.findings import Finding
+from paxoskv.server.monitoring.health import Health, check_stop, judge
 from paxoskv.server.monitoring.survey import member_zones, view_of
+from paxoskv.wire.vitals import BLANK_KEYS
+
+_KEY_BYTES_MAX: Final = 64
 
 
 @click.command(short_help="Check that all keys have a quorum, and list problems.")
@@ -57,6 +65,8 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         extra = {"error": error.code, "definite": error.definite, "message": str(error)}  # As for any command.
     view = view_of(given + discovered)
     verdict, zones = judge(view), member_zones(given + discovered)
+    if any([each.kind == "keys-blank" for each in verdict.findings]):
+        verdict = asyncio.run(_name_blank_keys(verdict, endpoints, timeout))
     stop = None
     if without and view.reports:
         members = [Member(each.node, each.address or "", zone=zones.get(each.node, "")) for each in view.reports]
@@ -81,3 +91,20 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         raise SystemExit(DEFINITE_ERROR)
     if (strict and verdict.findings) or (stop and not stop.safe):
         raise SystemExit(ABSENT_OR_CONFLICT)
+
+
+async def _name_blank_keys(verdict: Health, endpoints: str, timeout: float) -> Health:
+    """Add keys to the findings `keys-blank`. Nodes tell them only to admins."""
+
+    async def name_keys(finding: Finding) -> Finding:
+        if finding.kind != "keys-blank":
+            return finding
+        try:
+            async with connect(endpoints, timeout=timeout) as kv:
+                keys = await call(kv, BLANK_KEYS, None, list[bytes], node=finding.node)
+        except PaxosKVError:
+            keys = []
+        names = [escaped(key[:_KEY_BYTES_MAX]) + "..." * (len(key) > _KEY_BYTES_MAX) for key in keys]
+        return replace(finding, message=f"{finding.message} ({', '.join(names) or 'see its log for the keys'})")
+
+    return replace(verdict, findings=await asyncio.gather(*map(name_keys, verdict.findings)))

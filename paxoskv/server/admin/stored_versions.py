@@ -5,8 +5,10 @@ This reads the whole store. A salvage needs it, and so does a backup with an old
 
 from typing import Final
 
+from paxoskv.core import blanks
 from paxoskv.core.scan import after
 from paxoskv.paxos import records as paxos_records
+from paxoskv.paxos.ballot import STEP_BITS
 from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.raft import entry as raft_entry
 from paxoskv.raft.checkpoint import BASE_KEY
@@ -15,6 +17,13 @@ from paxoskv.storage.contract import Storage
 from paxoskv.wire.backup import Versions
 
 _PAGES_PER_CALL: Final = 8
+
+
+def bound_version(record: bytes) -> int:
+    """Return a stored Paxos record's version. For a blank, return one that the lost record cannot have reached."""
+    if blanks.is_blank(record):
+        return blanks.promise_of(record) + 1 << STEP_BITS
+    return paxos_records.head(record)[0]
 
 
 async def read_versions(storage: Storage, start: bytes, version_floor: int) -> Versions:
@@ -26,7 +35,7 @@ async def read_versions(storage: Storage, start: bytes, version_floor: int) -> V
     highest = version_floor
     for _ in range(_PAGES_PER_CALL):
         records, last = await storage.scan(start, None, b"", heads=True)
-        highest = max([highest, *[paxos_records.head(blob)[0] for _, blob in records]])
+        highest = max([highest, *[bound_version(blob) for _, blob in records]])
         if last is None:
             # Read last, because collecting a tombstone raises the acceptor's floor to cover its version.
             floor = (await storage.load([FLOOR_KEY]))[FLOOR_KEY] or b""

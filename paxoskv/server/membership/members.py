@@ -40,6 +40,7 @@ _NO_PROGRESS: Final = MoveProgress(-1, False, 0, 0.0, False)
 # The findings that lower the tolerated failures, although the list shows every member as up and active.
 _UNLISTED_FAULTS: Final = (
     "replica-differs",
+    "keys-blank",
     "disk-full",
     "disk-hangs",
     "certificate-expired",

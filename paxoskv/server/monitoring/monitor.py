@@ -21,6 +21,7 @@ from paxoskv.server.monitoring.advice import advise_waiting_founder
 from paxoskv.server.monitoring.damage import DifferenceWatch, probe_disk
 from paxoskv.server.monitoring.findings import CPU_WINDOW_S, CRITICAL, DAY_S, check_expiry
 from paxoskv.server.monitoring.lag import LagTracker, PaxosLag, RaftLag
+from paxoskv.server.monitoring.repairs import RepairWatch
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
@@ -79,6 +80,7 @@ class Monitor:
         )
         sweeps = cast(PaxosEngine, driver.engine).sweeps if context.config.mode == "paxos" else None
         self._differences = None if sweeps is None else DifferenceWatch(context, driver, peers, sweeps.anti_entropy)
+        self.repairs = RepairWatch(context, storage, driver) if context.config.mode == "paxos" else None
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
@@ -103,6 +105,8 @@ class Monitor:
             self._lag.sample()
             if self._differences is not None:
                 self._differences.check()
+            if self.repairs is not None:
+                self.repairs.check()
             self._sample_cpu()
             self._admission.sample()
             self._update_vitals()

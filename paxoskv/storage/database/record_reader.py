@@ -1,12 +1,14 @@
 """Reads the `records` table on a dedicated connection, so that writes do not delay reads.
 
-Every row's checksum is verified. Corruption raises StorageError and is never returned as data or as an absent key.
+Every row's checksum is verified. Corruption is never returned as data or as an absent key. It raises StorageError,
+unless `damaged_rows` allows a blank in the row's place.
 
 Queries return one row, with each column's values concatenated in hexadecimal. Fetching each row would reacquire the
 GIL, which takes up to 5 ms while the event loop is busy.
 """
 
 import asyncio
+import contextlib
 import operator
 import sqlite3
 from bisect import bisect_left
@@ -14,13 +16,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage import errors, rereading
 from paxoskv.storage.database import checksum, lookup, totals
 from paxoskv.storage.database.connection import Connection
+from paxoskv.storage.database.damaged_rows import DamagedRows
 from paxoskv.storage.database.listing import SHORT_BYTES_MAX, Listing, Rows
 
 KEYS_ROWS = 1024
@@ -35,6 +38,8 @@ SCAN_ROWS_MAX = LOAD_ROWS_MAX
 """Maximum rows in a page. Pages of small records are extended by a second read, to save round trips."""
 COUNTED_ROWS_MAX = 20_000
 """Up to this many rows, the index is counted before a key is called absent. That reads about a hundred pages."""
+POLL_S = 0.01
+"""How long a read waits if it has only rows whose next reread is not due. Other loads may be queued behind it."""
 _KEY_CRC = "hex(key) || ':' || ifnull(guard, '')"
 
 
@@ -50,14 +55,25 @@ def _has_all_keys() -> str:
         THEN CAST(value AS INTEGER) = (SELECT count(*) FROM records) END FROM meta WHERE name = '{totals.ROW}')"""
 
 
+class _Verified(NamedTuple):
+    """The result of a lookup."""
+
+    short: dict[bytes, bytes]
+    long: set[bytes]
+    """The keys whose record needs a query of its own."""
+    bad: list[bytes]
+    """The keys whose row has failed its checksum."""
+
+
 class RecordReader:
     """Implements `load`, `list_keys` and `scan` of the `Storage` contract."""
 
-    def __init__(self, path: Path, connection: Connection, helpers: Sequence[Connection]) -> None:
+    def __init__(self, path: Path, connection: Connection, helpers: Sequence[Connection], damage: DamagedRows) -> None:
         self.connection = connection
         self.lock = asyncio.Lock()
         """Held for each SELECT. A WAL restart takes it too, because an active reader would defeat the restart."""
         self._path = path
+        self._damage = damage
         self._connections = (connection, *helpers)
         self._lookup = lookup.Lookup(connection, helpers)
         self._listing = Listing(self.read)
@@ -74,12 +90,15 @@ class RecordReader:
         known = {} if self._late is None else await self._take_late_read()
         found: dict[bytes, bytes | None] = {key: known[key] for key in keys if key in known} if known else {}
         size = sum(map(len, filter(None, found.values())))
-        for chunk in _chunks([key for key in dict.fromkeys(keys) if key not in found]):
+        waiting = self._damage.list_waiting()
+        for chunk in _chunks([key for key in dict.fromkeys(keys) if key not in found and key not in waiting]):
             if size > LOAD_BYTES_MAX or len(found) >= LOAD_ROWS_MAX:
                 break
             size += await self._load_chunk(chunk, size, found)
         if absent := [key for key, record in found.items() if record is None]:
             await self._check_absent(absent)
+        if waiting and not found:
+            await asyncio.sleep(POLL_S)
         return found
 
     def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
@@ -91,39 +110,43 @@ class RecordReader:
         results: list[lookup.Found] = []
         is_done = self.connection.call_within(lambda: results.append(self._lookup.find(chunk)), seconds)
         self._late = None if is_done else results
-        try:
-            return self._verify_lookup(results[0])[0] if is_done and results else None
-        except StorageError:
-            return None  # `load` reports it.
+        if is_done and results:
+            with contextlib.suppress(StorageError):  # `load` reports it.
+                short, _, bad = self._verify_lookup(results[0])
+                return None if bad else short
+        return None
 
     def forget_late_read(self) -> None:
         """Drop the result of a `load_within` that has timed out, because a write may have outdated it."""
         self._late = None
 
     async def _take_late_read(self) -> dict[bytes, bytes]:
-        """Return the short records that the late query finds. No write has ended since that query began."""
+        """Return the intact short records that the late query finds. No write has ended since that query began."""
         results, self._late = self._late, None
         if self.connection.is_late:
             await self._call(lambda: None)  # The connection runs its functions in order.
-        return self._verify_lookup(results[0])[0] if results else {}
+        return self._verify_lookup(results[0]).short if results else {}
 
-    def _verify_lookup(self, rows: lookup.Found) -> tuple[dict[bytes, bytes], set[bytes]]:
-        """Return the short records in the result of a lookup, and the keys of the long ones."""
+    def _verify_lookup(self, rows: lookup.Found) -> _Verified:
         keys, stored, records = rows
         computed = list(map(str, checksum.of_records(checksum.of_keys(keys), records)))
         short = dict(zip(keys, records, strict=True))
         long: set[bytes] = set()
+        bad: list[bytes] = []
         if computed != stored or len(short) < len(keys):
             seen: set[bytes] = set()
             for key, crc, expected in zip(keys, stored, computed, strict=False):
                 # A key appears twice if its corrupt checksum made a later upsert insert a duplicate.
-                if key in seen or crc not in (expected, lookup.LONG):
+                if key in seen or len(stored) != len(keys):
                     raise self._damaged(key)
                 seen.add(key)
                 if crc == lookup.LONG:
                     long.add(key)
                     del short[key]
-        return short, long
+                elif crc != expected:
+                    bad.append(key)
+                    del short[key]
+        return _Verified(short, long, bad)
 
     def _damaged(self, key: Any) -> StorageError:
         return errors.damaged_row(self._path, "records", errors.describe_key(key))
@@ -131,9 +154,10 @@ class RecordReader:
     async def _load_chunk(self, chunk: Sequence[bytes], size: int, found: dict[bytes, bytes | None]) -> int:
         """Add the keys' records to `found` and return the bytes added.
 
-        `size` bytes are already loaded. Long records beyond LOAD_BYTES_MAX are omitted.
+        `size` bytes are already loaded. Long records beyond LOAD_BYTES_MAX are omitted, and so are the bad rows that
+        must be read again.
         """
-        short, long = self._verify_lookup(await self._call(partial(self._lookup.find, chunk)))
+        short, long, bad = self._verify_lookup(await self._call(partial(self._lookup.find, chunk)))
         found.update({key: short.get(key) for key in chunk})
         before = size
         size += sum(map(len, short.values()))
@@ -144,11 +168,22 @@ class RecordReader:
                 continue
             # No row means that it was just deleted or the index is corrupt. `_check_absent` detects the latter.
             for record, crc in await self.read("SELECT CAST(record AS BLOB), crc FROM records WHERE key = ?", (key,)):
-                if not checksum.is_record(key, record, crc):
-                    raise self._damaged(key)
-                found[key] = record
-                size += len(record)
+                if checksum.is_record(key, record, crc):
+                    found[key] = record
+                    size += len(record)
+                else:
+                    bad.append(key)
+        for key in bad:
+            if await self._damage.confirm(key, self._read_afresh, is_whole=True):
+                found[key] = self._damage.make_blank(key)
+            else:
+                found.pop(key, None)
         return size - before
+
+    async def _read_afresh(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
+        for connection in self._connections:
+            await connection.empty_cache()
+        return await self.read(sql, parameters)
 
     async def _check_absent(self, keys: Sequence[bytes]) -> None:
         """Raise StorageError if corruption could be hiding one of these keys.
@@ -238,6 +273,8 @@ class RecordReader:
             found.update(more)
         if long := [key for key, record in found.items() if record is None]:
             loaded = await self.load(long)
+            while suspects := [key for key in long if key not in loaded and self._damage.is_suspect(key)]:
+                loaded |= await self.load(suspects)
             if len(loaded) < len(long):
                 # The records have outgrown one load since they were listed. Halve the page; one record always fits.
                 return await self.scan(start, end, record_min, len(found) // 2, heads)
@@ -254,10 +291,16 @@ class RecordReader:
         """Read up to `rows` rows or SCAN_BYTES. Return the records, their total size, and whether more may follow.
 
         A long record is returned as its head where that suffices, and otherwise as None for the caller to load.
+        So is a damaged row. If only its head is damaged, the load finds the record.
         """
-        listed = await self._listing.rows(start, rows)
+        while True:
+            listed = await self._listing.rows(start, rows)
+            # Even a row beyond `end` needs a verdict, because its key may be what is damaged.
+            bad = self._verify_page(listed)
+            if all([await self._damage.confirm(key, self._read_afresh, is_whole=False) for key in bad]):
+                break
+            await asyncio.sleep(POLL_S)
         keys, _, lengths, parts = listed
-        self._verify_page(listed)
         has_more = len(keys) == rows
         count = len(keys) if end is None else bisect_left(keys, end)
         records: list[bytes | None] = list(parts)
@@ -269,6 +312,8 @@ class RecordReader:
                         records[index], lengths[index] = part[:HEAD_BYTES], len(part)
                     else:
                         records[index] = None
+        for key in bad:
+            records[bisect_left(keys, key)] = None
         sizes = list(accumulate(map(operator.add, map(len, keys), lengths, strict=False), initial=0))
         if (fitting := bisect_left(sizes, SCAN_BYTES)) < count:
             count, has_more = fitting, True
@@ -276,18 +321,21 @@ class RecordReader:
             has_more = False
         return dict(zip(keys[:count], records, strict=False)), sizes[count], has_more
 
-    def _verify_page(self, listed: Rows) -> None:
-        """Raise StorageError unless the keys ascend and each record or head has its checksum."""
+    def _verify_page(self, listed: Rows) -> list[bytes]:
+        """Return the keys whose record or head fails its checksum. Raises StorageError unless the keys ascend."""
         keys, crcs, _, parts = listed
         computed = list(map(str, checksum.of_records(checksum.of_keys(keys), parts)))
         if computed == crcs and all(map(operator.lt, keys, keys[1:], strict=False)):
-            return
-        before = b""
+            return []
+        before, bad = b"", []
         for key, crc, length, part, expected in zip(*listed, computed, strict=False):
             is_valid = crc == expected if length <= SHORT_BYTES_MAX else part == checksum.head_of(key, part)
-            if key <= before or not is_valid:
+            if key <= before or len(crcs) != len(keys):
                 raise self._damaged(key)
+            if not is_valid:
+                bad.append(key)
             before = key
+        return bad
 
     async def _check_removed(self, start: bytes, rows: int) -> None:
         """Distinguish a concurrent delete from corruption, after a listed key was not found.

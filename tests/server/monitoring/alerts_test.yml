@@ -268,7 +268,7 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: {job: paxoskv, member: "4", severity: warning}
-            exp_annotations: {summary: 'Node 4 has rejoined after damage to its files. Check its disk.'}
+            exp_annotations: {summary: 'Node 4 has repaired damaged files, or has rejoined after damage. Check its disk.'}
   - interval: 1m
     input_series:
       - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
