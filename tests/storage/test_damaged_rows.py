@@ -8,7 +8,7 @@ import zlib
 import pytest
 from harness.mutants import Mutant, planted
 from storage.conftest import NODE
-from storage.test_scrub import finds_damage, no_pause, overwrite
+from storage.test_scrub import PAGE, finds_damage, no_pause, overwrite
 
 from paxoskv.core import blanks, features
 from paxoskv.core.cluster.membership import Identity
@@ -211,8 +211,8 @@ async def test_a_wrong_link_to_an_overflow_page_is_left_to_a_rebuild(sqlite_kit)
     await storage.write_records([(OTHER, record_of(OTHER, 5000))])
     await watched(sqlite_kit, storage)
     data = (sqlite_kit.folder / datafile.FILE).read_bytes()
-    own, other = [(data.index(b"." * 100 + mark_of(key)) // 4096 + 1).to_bytes(4, "big") for key in (KEY, OTHER)]
-    overwrite(sqlite_kit, data.index(b"...." + own) + 4, other)
+    own, other = [data.index(b"." * 100 + mark_of(key)) // PAGE + 1 for key in (KEY, OTHER)]
+    flip(sqlite_kit, b"...." + own.to_bytes(4, "big"), 7, own ^ other)
     assert await finds_damage(load_all(storage, KEY))
 
 
