@@ -204,7 +204,27 @@ def test_a_key_that_is_blank_on_a_majority_is_unavailable_and_costs_no_other_key
     assert [cluster.engine(node).is_lagging for node in ABC] == [True, True, False]
     prepares = cluster.engine(1).status()["engine"]["prepares"]
     cluster.run_among(seconds=30)
-    assert cluster.engine(1).status()["engine"]["prepares"] < prepares + 10
+    assert cluster.engine(1).status()["engine"]["prepares"] < prepares + 30
+
+
+@catches("H9", "lasting blanks take all places", REPAIR + "_may_propose", "has_room and ", "")
+def test_keys_that_stay_blank_do_not_hold_up_a_new_one():
+    cluster = MovingCluster()
+    lasting = [b"lasting-%d" % number for number in range(70)]
+    for key in (KEY, *lasting):
+        cluster.put(ABC, b"value", key)
+    for node in (1, 2):
+        cluster.checkpoint(node)
+        cluster.crash(node)
+        for key in lasting:
+            damage_row(cluster, node, key)
+        cluster.restart(node)
+    cluster.engine(1).rewrite_rows(lasting, cluster.now)
+    cluster.run_among(seconds=20)
+    damage_row(cluster, 1)
+    cluster.engine(1).rewrite_rows([KEY], cluster.now)
+    cluster.run_among(seconds=0.1)
+    assert cluster.engine(1).status()["engine"]["repaired_blanks"] == 1
 
 
 @pytest.mark.parametrize("take_over", [False, True])

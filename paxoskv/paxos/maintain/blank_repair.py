@@ -26,6 +26,8 @@ from paxoskv.paxos.storage_reads import StorageReads
 
 # Keys in progress. Half of what the sweeps allow for background work, so that lasting blanks do not stop them.
 _KEYS_MAX: Final = 64
+# Keys that have failed this often get only half of those places, so that they do not hold up new blanks either.
+_FRESH_ATTEMPTS: Final = 3
 # The first pause and the first timeout of a proposal. Both double with each attempt: a large value may need longer.
 _PAUSE_S: Final = 0.05
 _PAUSE_S_MAX: Final = 30.0
@@ -114,10 +116,15 @@ class BlankRepair(Component):
                 self._retry(key)  # Too many loads are waiting for the disk.
         elif not record.is_blank:
             self._save(record)
-        elif context.serving and is_quorum(context.placement.replicas(key), context.up):
+        elif self._may_propose(key):
             self._propose_identity(key)
         else:
             self._retry(key)
+
+    def _may_propose(self, key: bytes) -> bool:
+        context = self._context
+        has_room = self._attempts[key] < _FRESH_ATTEMPTS or len(self._proposing) < _KEYS_MAX // 2
+        return has_room and context.serving and is_quorum(context.placement.replicas(key), context.up)
 
     def loaded(self, keys: Iterable[bytes]) -> None:
         """Continue with newly loaded records, before they can be evicted."""

@@ -24,8 +24,8 @@ class BallotHistory:
     def last_round(self, record: Record | None) -> int:
         """Return the round that a new Prepare for this record must exceed."""
         ballot = 0 if record is None else record.promised
-        if (record is None or not record.accepted) and ballot < self._context.floor_ballot:
-            # An acceptor without a record refuses every ballot up to its floor.
+        if (record is None or not record.register) and ballot < self._context.floor_ballot:
+            # An acceptor without a record, or with a blank, refuses every ballot up to its floor.
             ballot = self._context.floor_ballot
         round_ = max(ballot, self._context.promise_floor) >> ballots.NODE_BITS
         return max(round_, self._round_min, self._context.round_min)
