@@ -1,7 +1,6 @@
 """Builds an intact data directory from what can still be read in a damaged one. Only `paxoskv salvage` may use it.
 
-The result lacks votes, so a node must never run on it. Rows come from the table and key names from its index. Each is a
-B-tree of its own, so one usually names what the other has lost. Free pages are never searched: they hold old values.
+The result lacks votes, so a node must never run on it. `row_copier` finds the rows and the names of the lost ones.
 
 A lost write leaves rows that are stale but intact, and only the totals reveal it. A damaged row counts towards them
 with its stored checksum. If they still differ, as they do once a checksum is gone with its page, any row may be stale.
@@ -12,7 +11,7 @@ import contextlib
 import errno
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import chain
 from pathlib import Path
@@ -23,16 +22,11 @@ import msgpack
 from paxoskv.backup.journal_remains import JournalRemains
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import errors
-from paxoskv.storage.database import checksum, schema, totals
-from paxoskv.storage.database.listing import SHORT_BYTES_MAX
+from paxoskv.storage.database import schema, totals
+from paxoskv.storage.database.row_copier import READ_ERRORS, RowCopier, open_damaged
 from paxoskv.storage.directory import datafile, integrity, migrations
 from paxoskv.storage.journal import journal
 
-_READ_ERRORS: Final = (sqlite3.Error, UnicodeDecodeError, MemoryError)
-"""SQLite may quote corrupt bytes in a message, or try to allocate a corrupt length."""
-_ROW: Final = "SELECT rowid, key, guard, crc, record FROM records NOT INDEXED WHERE rowid {} ? ORDER BY rowid LIMIT 1"
-_ROWID_END: Final = 1 << 63
-_PROBES_PER_STRIDE: Final = 256
 _ROWS_PER_PAUSE: Final = 1024
 
 
@@ -74,14 +68,14 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
     # Only the first open can detect lost WAL commits, so a bad row must not end that check early.
     for size in (integrity.CHECKED_BYTES_MAX + 1, 0):
         try:
-            integrity.check_content(path, size, None)
+            integrity.check_content(path, size, None, needs_buckets=size == 0)
         except errors.NeedsNewerRelease:
             raise
         except StorageError as error:
             damage.problems.append(errors.without_remedy(error))
             damage.has_unnamed_records |= size > 0
             break
-    with contextlib.closing(_open_damaged(path)) as source:
+    with contextlib.closing(open_damaged(path)) as source:
         meta = _read_meta(path, source)
         damage.is_unverified = lacks_totals(meta)
         try:
@@ -104,18 +98,6 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
     return remains
 
 
-def _open_damaged(path: Path) -> sqlite3.Connection:
-    try:
-        source = sqlite3.connect(f"{schema.uri(path)}?mode=ro", uri=True)
-        source.text_factory = lambda data: data.decode(errors="replace")
-        # The first lets SQLite read a truncated file. The second makes it check each page's cells before use.
-        source.execute("PRAGMA writable_schema = ON")
-        source.execute("PRAGMA cell_size_check = ON")
-    except sqlite3.Error as error:
-        raise errors.refusal_of_error(path, error) from error
-    return source
-
-
 def _read_meta(path: Path, source: sqlite3.Connection) -> dict[str, Any]:
     try:
         with integrity.features_before_damage(path, source):
@@ -124,7 +106,7 @@ def _read_meta(path: Path, source: sqlite3.Connection) -> dict[str, Any]:
         integrity.check_features(path, meta)
         integrity.check_tables(path, source)
         return meta
-    except _READ_ERRORS as error:
+    except READ_ERRORS as error:
         raise errors.refusal_of_error(path, error) from error
 
 
@@ -166,7 +148,7 @@ async def _write_database(
         schema.create(target, meta)
         target.execute("PRAGMA journal_mode = OFF")
         target.execute("BEGIN")
-        rows = _RowCopier(source, target)
+        rows = RowCopier(source, target)
         for count, _ in enumerate(rows.copy(), 1):
             if count % _ROWS_PER_PAUSE == 0:
                 report(f"rescued {rows.copied:,} records")
@@ -178,97 +160,3 @@ async def _write_database(
         damage.has_unnamed_records = True
         damage.problems.append(f"{path} may have stale rows: what can be read does not add up to what was written")
     damage.has_unnamed_records |= not rows.are_all_named
-
-
-class _RowCopier:
-    """Copies the intact rows, and works out which keys the others had."""
-
-    def __init__(self, source: sqlite3.Connection, target: sqlite3.Connection) -> None:
-        self.copied = 0
-        self.lost: set[bytes] = set()
-        self.are_all_named = False
-        """Whether the table or the index was read in full, with every key intact."""
-        self._damaged_crcs: dict[int, int] = {}
-        """The stored checksums of the damaged rows, by rowid, because both walks may find a row."""
-        self._source = source
-        self._target = target
-
-    def copy(self) -> Iterator[None]:
-        """Do the work, yielding after each row."""
-        yield from self._walk_table()
-        yield from self._walk_index()
-
-    def sum_of_damaged(self) -> totals.Sum:
-        """Add up the rows that were found but not intact. Call it after `copy`."""
-        return totals.Sum.of(self._damaged_crcs.values())
-
-    def _read(self, sql: str, *parameters: object) -> list[Any] | None:
-        """Return None if the query hits damage."""
-        try:
-            return self._source.execute(sql, parameters).fetchall()
-        except _READ_ERRORS:
-            return None
-
-    def _walk_table(self) -> Iterator[None]:
-        """Seek to each row from the root, and probe past a damaged page in growing strides."""
-        position = failures = named = 0
-        while position < _ROWID_END and (rows := self._read(_ROW.format(">="), position)) != []:
-            if rows is None or rows[0][0] < position:
-                position, failures = position + (1 << failures // _PROBES_PER_STRIDE), failures + 1
-            else:
-                position, failures = rows[0][0] + 1, 0
-                named += self._take(*rows[0])
-            yield
-        # A corrupt rowid can make the walk jump over rows without an error.
-        self.are_all_named = self._read("SELECT count(crc IS NULL) FROM records NOT INDEXED") == [(named,)]
-
-    def _take(self, rowid: int, key: Any, guard: Any, crc: Any, record: Any) -> bool:
-        """Copy a row if it is intact. Return whether its key is."""
-        if not checksum.is_record(key, record, crc):
-            if type(crc) is int:
-                self._damaged_crcs[rowid] = crc
-            if is_named := _is_key(key, guard):
-                self.lost.add(key)
-            return is_named
-        head = checksum.head_of(key, record) if len(record) > SHORT_BYTES_MAX else b""
-        insert = "INSERT OR IGNORE INTO records VALUES (?, ?, ?, ?, ?)"
-        if self._target.execute(insert, (key, checksum.of_key(key), crc, head, record)).rowcount:
-            self.copied += 1
-        elif self._target.execute("SELECT crc FROM records WHERE key = ?", (key,)).fetchall() != [(crc,)]:
-            self.lost.add(key)  # Two rows disagree, and either may be the newer one.
-        return True
-
-    def _walk_index(self) -> Iterator[None]:
-        """Look up each listed key that is still missing. After damage, resume at the next key that was copied."""
-        position, comparison, is_intact, found = b"", ">=", True, 0
-        while True:
-            sql = f"SELECT key, guard, rowid FROM records WHERE key {comparison} ? ORDER BY key LIMIT 1"
-            if (rows := self._read(sql, position)) == []:
-                break
-            if rows and _is_key(*rows[0][:2]) and (rows[0][0] > position or comparison == ">="):
-                position, _, rowid = rows[0]
-                found += self._ensure_copied(position, rowid)
-            else:
-                is_intact = False
-                [(position,)] = self._target.execute("SELECT min(key) FROM records WHERE key > ?", (position,))
-                if position is None:
-                    break
-            comparison = ">"
-            yield
-        self.are_all_named |= is_intact and found == self.copied
-
-    def _ensure_copied(self, key: bytes, rowid: Any) -> bool:
-        if not self._has(key):
-            for row in self._read(_ROW.format("="), rowid) or ():
-                self._take(*row)
-            if not self._has(key):
-                self.lost.add(key)
-                return False
-        return True
-
-    def _has(self, key: bytes) -> bool:
-        return bool(self._target.execute("SELECT 1 FROM records WHERE key = ?", (key,)).fetchall())
-
-
-def _is_key(key: Any, guard: Any) -> bool:
-    return type(key) is bytes and checksum.of_key(key) == guard

@@ -1,4 +1,4 @@
-"""Removes the mark from a data directory whose files turn out to be intact (protocol.md, V5).
+"""Removes the mark from a data directory whose files turn out to be intact (V5), or can be rebuilt (H11).
 
 A node cannot tell a bad sector from read errors that last for a few seconds, so it marks its directory for both. Shared
 storage could do that to all nodes at once. A start therefore checks a marked directory again, in full and from the
@@ -8,6 +8,8 @@ An older copy of the files is intact too, but lacks votes. The files must theref
 records. If it records none, they must be the very files that were marked.
 """
 
+from typing import Final
+
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.server.lifecycle import node_files
@@ -15,6 +17,9 @@ from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.directory import lost_votes
 from paxoskv.storage.errors import without_remedy
+from paxoskv.wire.net.machine import current_machine
+
+_UNVERIFIABLE: Final = "when it was marked, blanks were not allowed or its metadata or journal was unreadable"
 
 
 async def clear_if_disproved(directory: DataDirectory, log: Log) -> StorageError | None:
@@ -44,6 +49,28 @@ async def clear_if_disproved(directory: DataDirectory, log: Log) -> StorageError
         directory.delete(lost_votes.FILE)
         log.warning("mark removed", reason="the files are intact", effect="check the system log for read errors")
         return None
+
+
+async def clear_by_rebuilding(directory: DataDirectory, log: Log) -> None:
+    """Rebuild a damaged database if that is safe, and remove the mark. Raises StorageError."""
+    if not lost_votes.can_be_rebuilt(evidence := directory.read_lost_votes()):
+        if evidence is not None and lost_votes.is_database_damage(evidence):
+            log.warning("database not rebuilt", reason=_UNVERIFIABLE)
+        return
+    with directory.locked():
+        evidence = directory.read_lost_votes()  # Another process may have run until now.
+        if evidence is None or not lost_votes.can_be_rebuilt(evidence):
+            return
+        now = current_machine().wall_ms() / 1000
+        try:
+            rebuilt = await directory.rebuild(evidence, now, lambda rows: log.info("rebuilding", copied_rows=rows))
+        except StorageError as error:
+            log.warning("database not rebuilt", reason=without_remedy(error))
+            return
+        directory.delete(node_files.TICKET)
+        directory.delete(lost_votes.FILE)
+        effect = "the other replicas repair the blank keys; check the disk"
+        log.warning("database rebuilt", kept_rows=rebuilt.kept, blanks=rebuilt.blanks, reason=evidence, effect=effect)
 
 
 def _keep(log: Log, reason: StorageError) -> StorageError:

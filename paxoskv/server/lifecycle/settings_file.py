@@ -13,6 +13,7 @@ from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.membership.cluster_state import stored_cluster_id
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.contract import Storage
+from paxoskv.storage.database import summary
 from paxoskv.wire.security.protection import REQUIRED, UNSTATED
 
 _INTERVAL_S: Final = 1.0
@@ -53,10 +54,17 @@ class SettingsFile:
             await self.save()
 
     async def follow(self, context: NodeContext) -> None:
-        """Record departures until cancelled."""
+        """Record departures, and changes of the number of replicas, until cancelled."""
+        seen = None
         while True:
             await asyncio.sleep(_INTERVAL_S)
             await self.record_departures(context, is_removed=False)
+            if context.config.mode == "paxos" and context.cluster_map is not seen:
+                seen = context.cluster_map
+                # Storage decides about blanks before the engine has replayed its map.
+                replicas = summary.fewest_replicas(seen)
+                if replicas != summary.count_replicas(self._storage.membership, self._storage.metadata):
+                    await self._storage.save_metadata({summary.REPLICAS: str(replicas)})
 
     async def record_departures(self, context: NodeContext, is_removed: bool) -> None:
         """Record which nodes of cluster.toml have left, so that they are not started again, and who has joined."""

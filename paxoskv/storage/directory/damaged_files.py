@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from paxoskv.storage.directory import lost_votes
+from paxoskv.storage.directory import lost_votes, rebuilds
 
 PREFIX: Final = "damaged-"
 
@@ -33,8 +33,10 @@ def list_complete(directory: Path) -> list[Path]:
 
 
 def locate(directory: Path, name: str) -> Path:
-    """Return the path of one of a directory's files, which an interrupted rejoin may have moved. Raises OSError."""
+    """Return the path of one of a directory's files, which an interrupted rejoin or rebuild may have moved."""
     if not os.path.lexists(directory / name) and os.path.lexists(directory / lost_votes.FILE):
+        if (aside := rebuilds.find_displaced(directory)) is not None and os.path.lexists(aside / name):
+            return aside / name
         for each in list_all(directory):
             if os.path.lexists(each / name) and not os.path.lexists(each / lost_votes.FILE):
                 return each / name

@@ -11,7 +11,7 @@ from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
-from paxoskv.storage.database import checksum, schema, totals
+from paxoskv.storage.database import checksum, meta_seal, schema, totals
 from paxoskv.storage.database.schema import APPLICATION_ID, uri
 from paxoskv.storage.directory import formats, walfile
 from paxoskv.storage.errors import (
@@ -123,11 +123,16 @@ def features_before_damage(path: Path, connection: sqlite3.Connection) -> Iterat
 
 
 def check_content(
-    path: Path, size: int, identity: Identity | None, kept_index: Path | None = None, ignores_wal: bool = False
+    path: Path,
+    size: int,
+    identity: Identity | None,
+    kept_index: Path | None = None,
+    ignores_wal: bool = False,
+    needs_buckets: bool = True,
 ) -> dict[str, Any]:
     """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError.
 
-    `kept_index` is where the WAL's index is, if it has been moved.
+    `kept_index` is where the WAL's index is, if it has been moved. Only `needs_buckets` reads the bucket sums.
     """
     wal = path.with_name(path.name + "-wal")
     index = path.with_name(path.name + "-shm")
@@ -165,6 +170,9 @@ def check_content(
             if pending:
                 _check_wal(path, wal, meta, before, walfile.read_index(index))
             is_complete = path.stat().st_size % schema.PAGE_BYTES == 0
+            meta |= read_long_row(path, connection, meta_seal.ROW)
+            if needs_buckets:
+                meta |= read_long_row(path, connection, meta_seal.BUCKETS)
             if size <= CHECKED_BYTES_MAX:
                 verdict = connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
                 if verdict != "ok":
@@ -197,9 +205,10 @@ def check_tables(path: Path, connection: sqlite3.Connection) -> None:
 
 
 def read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
-    """Return the `meta` rows after verifying their checksums and types."""
+    """Return the `meta` rows after verifying their checksums and types, except those of `read_long_row`."""
     meta: dict[str, Any] = {}
-    rows = connection.execute("SELECT name, value, crc FROM meta").fetchall()
+    sql = "SELECT name, value, crc FROM meta WHERE +name IS NOT ? AND +name IS NOT ?"
+    rows = connection.execute(sql, (meta_seal.ROW, meta_seal.BUCKETS)).fetchall()
     for name, value, crc in rows:
         if not checksum.is_meta(name, value, crc):
             raise damaged_row(path, "meta", f"{name!r}")
@@ -208,6 +217,15 @@ def read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
         if type(meta.get(name)) is not kind:
             raise refusal(path, f"lacks the metadata entry {name}")
     return meta
+
+
+def read_long_row(path: Path, connection: sqlite3.Connection, name: str) -> dict[str, Any]:
+    """Return the seal or the bucket sums, if stored. They have pages of their own, whose loss spares the other rows."""
+    # The plus sign prevents a search, which would read the long rows that it passes.
+    rows = connection.execute("SELECT value, crc FROM meta WHERE +name = ?", (name,)).fetchall()
+    if not all([checksum.is_meta(name, value, crc) for value, crc in rows]):
+        raise damaged_row(path, "meta", f"{name!r}")
+    return {name: rows[0][0]} if rows else {}
 
 
 def _check_identity(path: Path, meta: Mapping[str, Any], identity: Identity) -> None:

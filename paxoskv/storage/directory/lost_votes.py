@@ -23,9 +23,13 @@ DAMAGE: Final = "damage was found: "
 UNUSABLE: Final = DAMAGE + "a start has refused its files: "
 """Begins the evidence with which `--rejoin` marks a directory that is `Unusable`, so that it can be replaced."""
 _AFTER: Final = ", after commit "
+_WITH: Final = ", with database write "
+_WRITES: Final = re.compile(rf"{_WITH}(\d+){_AFTER}\d+\Z")
 _COMMITS: Final = re.compile(rf"{_AFTER}(\d+)\Z")
 # A key that a finding quotes always follows a quotation mark, and so cannot pass for the file's name.
-_DATABASE_FINDING: Final = re.compile(rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)(?:{_AFTER}\d+)?\Z""")
+_DATABASE_FINDING: Final = re.compile(
+    rf"""{DAMAGE}[^'"]*?paxoskv\.db(?:-wal)? is damaged \((.+)\)(?:{_WITH}\d+)?(?:{_AFTER}\d+)?\Z"""
+)
 # The last one is how release 0.5.0 begins the finding about metadata.
 _FINAL_FINDINGS: Final = (totals.MISMATCH, DISK_DIFFERS, METADATA_DIFFERS, "its metadata entry")
 _FILE_MODE: Final = 0o600
@@ -67,8 +71,28 @@ def can_be_disproved(evidence: str | None) -> bool:
     return evidence.startswith(UNUSABLE) or (found is not None and not found[1].startswith(_FINAL_FINDINGS))
 
 
-def with_commits(evidence: str, commits: int | None) -> str:
-    """Add to the evidence how many commits the node had made, if that is known and a later check will need it."""
+def is_database_damage(evidence: str) -> bool:
+    """Whether the node's own checks have found this damage, in its database."""
+    return not evidence.startswith(UNUSABLE) and _DATABASE_FINDING.match(evidence) is not None
+
+
+def can_be_rebuilt(evidence: str | None) -> bool:
+    """Whether a rebuild could show that it has all that the marked node had, apart from its blanks (H11).
+
+    Lost writes may have left the files consistent, so for those the mark must record the last write to the database.
+    """
+    if evidence is None or not is_database_damage(evidence) or commits_of(evidence) is None:
+        return False
+    return can_be_disproved(evidence) or writes_of(evidence) is not None
+
+
+def with_commits(evidence: str, commits: int | None, writes: int | None = None) -> str:
+    """Add to the evidence how many commits the node had made, if that is known and a later check will need it.
+
+    `writes` is the number of its last write to a database that may be rebuilt.
+    """
+    if commits is not None and writes is not None and is_database_damage(evidence):
+        return f"{evidence}{_WITH}{writes}{_AFTER}{commits}"
     return f"{evidence}{_AFTER}{commits}" if commits is not None and can_be_disproved(evidence) else evidence
 
 
@@ -77,6 +101,11 @@ def commits_of(evidence: str) -> int | None:
     found = _COMMITS.search(evidence)
     # `read` may have cut the number short.
     return int(found[1]) if found and len(evidence.encode()) < _EVIDENCE_BYTES_MAX else None
+
+
+def writes_of(evidence: str) -> int | None:
+    """Return the write that the database must hold in order to be rebuilt, or None if the mark does not record it."""
+    return int(found[1]) if (found := _WRITES.search(evidence)) else None
 
 
 def mark(directory: Path, evidence: str) -> None:

@@ -3,6 +3,7 @@
 import contextlib
 import sys
 from pathlib import Path
+from typing import Any
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
@@ -41,12 +42,20 @@ def count_commits(path: Path) -> int | None:
     holds the lock.
     """
     try:
-        integrity.read_header_format(path)
-        with walfile.keeping_index(path) as index:
-            meta = integrity.check_content(path, sys.maxsize, None, index)  # At this size, no record is read.
-        return datafile.read_journal(path, meta, is_read_only=True).last_id
+        return datafile.read_journal(path, read_metadata(path), is_read_only=True).last_id
     except StorageError, OSError:
         return None
+
+
+def read_metadata(path: Path) -> dict[str, Any]:
+    """Verify the schema, the WAL and the `meta` rows of a damaged database, and return those without the bucket sums.
+
+    The caller holds the lock. Raises StorageError and OSError.
+    """
+    integrity.read_header_format(path)
+    with walfile.keeping_index(path) as index:
+        # At this size, no record is read.
+        return integrity.check_content(path, sys.maxsize, None, index, needs_buckets=False)
 
 
 def has_changed_since_mark(path: Path) -> bool:
