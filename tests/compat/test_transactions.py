@@ -56,8 +56,8 @@ def test_transactions_turn_on_when_the_last_upgraded_node_starts(release, mode, 
             kv.atomic().put("a", "1").put("b", "2").commit()
             assert [entry.value for entry in kv.snapshot(["a", "b"])] == [b"1", b"2"]
         assert (
-            "features: checked-reads cluster-map grouped-resends replica-checksums retryable-writes script-rights "
-            "short-accepts staged-moves take-over "
+            "features: checked-reads cluster-map grouped-resends record-repair replica-checksums retryable-writes "
+            "script-rights short-accepts staged-moves take-over "
             "transaction-groups transactions users watch write-digests "
             in " ".join(run(cluster, "status").stdout.split())
         )

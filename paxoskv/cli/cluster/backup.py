@@ -357,8 +357,8 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
 
     Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes,
     and so may hold part of a transaction. Load it into a new cluster with `paxoskv restore --allow-non-atomic`. Exits
-    with 3 if a directory is damaged, unless you add --skip-damaged, and always if a later release wrote it. A directory
-    that has lost votes is used only for keys that no other one covers.
+    with 3 if a directory is damaged or has blank keys, unless you add --skip-damaged, and always if a later release
+    wrote it. A directory that has lost votes is used only for keys that no other one covers.
 
     \b
     Examples:

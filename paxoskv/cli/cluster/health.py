@@ -40,7 +40,7 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
     """Check that all keys have a quorum, show how many more nodes may fail, and list findings with their remedies.
 
     Keys are hashed into slots, and a slot has a quorum while a majority of its replicas works. A finding is a problem
-    that needs attention, such as a member that is down.
+    that needs attention, such as a member that is down. Only admins see the names of keys that a node cannot repair.
 
     One endpoint is enough to find all members. A member counts as failed if neither this command nor its peers reach
     it, or if it is joining, is cut off from its peers, or has a full or hung disk. Broken links between working nodes
