@@ -13,13 +13,15 @@ from pathlib import Path
 
 from paxoskv.core import blanks
 from paxoskv.storage.database import checksum, schema
-from paxoskv.storage.directory import datafile, rebuilds
+from paxoskv.storage.directory import damaged_files, datafile, rebuilds
 
 
 def read_replaced_rows(directory: Path, keys: Sequence[bytes], scratch: Path) -> dict[bytes, bytes]:
     """Return the latest intact record that a replaced database has for each key. Raises OSError for `scratch`."""
     found: dict[bytes, bytes] = {}
-    for replaced in rebuilds.list_replaced(directory):
+    # A rejoin sets the database aside, and leaves the replaced ones where they are.
+    is_set_aside = directory.name.startswith(damaged_files.PREFIX)
+    for replaced in rebuilds.list_replaced(directory.parent if is_set_aside else directory):
         # SQLite writes beside a database that has a WAL, even to read it.
         with tempfile.TemporaryDirectory(dir=scratch) as copy:
             for path in replaced.glob(f"{datafile.FILE}*"):

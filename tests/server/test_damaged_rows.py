@@ -11,6 +11,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.storage.directory import datafile
+from paxoskv.tools.local.launcher import http_address
 
 VALUES = {b"key/%04d" % number: (b"value-%04d" % number).ljust(900, b".") for number in range(3000)}
 """More than the cache holds."""
@@ -45,7 +46,7 @@ def test_every_node_repairs_a_flipped_bit_while_it_serves(tmp_path):
             eventually(is_repaired, timeout_s=60)
             assert [(status["incarnation"], status["damaged_rows"]) for status in kv.status()] == [(1, 1)] * 3
         eventually(lambda: set(findings(cluster)) == {("disk-damaged", node) for node in (1, 2, 3)})
-        with urllib.request.urlopen(f"http://{cluster.config.node(1).listen_http}/metrics") as response:
+        with urllib.request.urlopen(f"http://{http_address(cluster.config.node(1))}/metrics") as response:
             metrics = response.read().decode()
         assert all(f"\npaxoskv_{line}.0\n" in metrics for line in ("damaged_rows_total 1", "blank_keys 0"))
         assert cluster.stop(1) == 0

@@ -96,8 +96,12 @@ class RepairWatch:
 
 
 async def delete_replaced_databases(context: NodeContext, driver: Driver, directory: DataDirectory) -> None:
-    """Delete what rebuilds have kept for a salvage, once the node has read all rows and has repaired every blank."""
-    while cast(PaxosEngine, driver.engine).is_lagging:  # noqa: ASYNC110 (the engine has no events)
+    """Delete what rebuilds have kept for a salvage, once the node has read all rows and has repaired every blank.
+
+    If the node has rejoined since, it must also have copied all its keys.
+    """
+    engine = cast(PaxosEngine, driver.engine)
+    while engine.is_lagging or engine.cluster_map.move or engine.maps.lacks_keys:  # noqa: ASYNC110 (no event exists)
         await asyncio.sleep(_CAUGHT_UP_CHECK_S)
     try:
         await asyncio.to_thread(directory.delete_replaced_databases)
