@@ -8,14 +8,14 @@ Like the totals, the sums change by the new rows minus the old rows as read, so 
 """
 
 import binascii
-import struct
+import sys
+from array import array
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 TABLES: Final = 4
 COUNT: Final = TABLES * 1024
 _MASK: Final = 0xFFFFFFFF
-_PACKED: Final = struct.Struct(f"<{COUNT}I")
 
 
 def buckets_of(guard: int) -> tuple[int, int, int, int]:
@@ -28,24 +28,30 @@ def sum_of_keys(guards: Iterable[int]) -> int:
     return sum([guard * guard for guard in guards])
 
 
+def _little_endian(words: array[int]) -> array[int]:
+    if sys.byteorder == "big":
+        words.byteswap()
+    return words
+
+
 class Buckets:
     """The sums of some rows."""
 
-    def __init__(self, keys: int = 0, sums: Sequence[int] = (0,) * COUNT) -> None:
+    def __init__(self, keys: int = 0, sums: array[int] | None = None) -> None:
         self.keys = keys
         """The rows' `sum_of_keys`. With their count, it shows whether a list of keys is complete."""
-        self._sums = list(sums)
-        """Only the lowest 32 bits count."""
+        self._sums = array("Q", bytes(8 * COUNT) if sums is None else sums)
+        """Only the lower 32 bits count. The upper ones take the carries of 2**32 changes, so that none needs a mask."""
 
     @classmethod
     def decode(cls, text: str) -> Buckets:
-        """Parse the result of `encode`."""
-        keys, sums = text.split()
-        return cls(int(keys), _PACKED.unpack(binascii.a2b_base64(sums)))
+        """Parse the result of `encode`, ignoring any further fields."""
+        keys, sums, *_ = text.split()
+        return cls(int(keys), _little_endian(array("I", binascii.a2b_base64(sums))))
 
     def encode(self) -> str:
         """Return the sums as text. Its length is constant, so that SQLite overwrites it in place."""
-        packed = _PACKED.pack(*[each & _MASK for each in self._sums])
+        packed = _little_endian(array("I", self._sums.tobytes())[sys.byteorder == "big" :: 2])
         return f"{self.keys:+032} {binascii.b2a_base64(packed, newline=False).decode()}"
 
     def copy(self) -> Buckets:

@@ -42,6 +42,17 @@ def of_meta(name: str, value: int | str) -> int:
     return zlib.crc32(repr((name, value)).encode())
 
 
+def with_fixed_size(name: str, text: str) -> str:
+    """Append a field to the value of a `meta` row, such that its checksum always takes 6 bytes. `text` has no escapes.
+
+    SQLite overwrites a long row in place only if its size is unchanged. Otherwise it leaves the earlier pages free but
+    intact, and a stale page that points to them would be valid.
+    """
+    # This is `of_meta` without its slow `repr`. A CRC is linear, so the other ending always flips the highest bit.
+    is_high = zlib.crc32(f"('{name}', '{text} 000')".encode()) >= 1 << 31
+    return f"{text} {'000' if is_high else '010'}"
+
+
 def is_record(key: Any, record: Any, crc: Any) -> bool:
     """Return whether a `records` row is intact. Corruption can also change the types of its columns."""
     return type(key) is bytes and type(record) is bytes and of_record(key, record) == crc

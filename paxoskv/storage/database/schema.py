@@ -61,7 +61,11 @@ def section(meta: Mapping[str, Any], prefix: str) -> dict[str, str]:
 
 def upsert_meta(pairs: Mapping[str, int | str]) -> tuple[str, list[int | str]]:
     """Return the statement and parameters that write checksummed rows to `meta`."""
-    sql = f"INSERT OR REPLACE INTO meta (name, value, crc) VALUES {','.join(['(?,?,?)'] * len(pairs))}"
+    # REPLACE would move a long row to other pages, which `meta_seal` must not allow.
+    sql = (
+        f"INSERT INTO meta (name, value, crc) VALUES {','.join(['(?,?,?)'] * len(pairs))} "
+        "ON CONFLICT (name) DO UPDATE SET value = excluded.value, crc = excluded.crc"
+    )
     return sql, [column for name, value in pairs.items() for column in (name, value, checksum.of_meta(name, value))]
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from paxoskv.core import blanks, features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Membership
-from paxoskv.storage.database import meta_seal, schema
+from paxoskv.storage.database import checksum, meta_seal, schema
 from paxoskv.storage.database.buckets import Buckets
 
 CEILING: Final = "record_ceiling"
@@ -42,7 +42,8 @@ class Summary:
     def to_metadata(self, meta: Mapping[str, Any]) -> dict[str, str]:
         """Return the rows for the next sealed write to `meta`."""
         write = f"{meta.get(meta_seal.WRITES, 0) + 1:016}"
-        return {CEILING: f"{self.ceiling} {write}", meta_seal.BUCKETS: f"{write} {self.buckets.encode()}"}
+        sums = checksum.with_fixed_size(meta_seal.BUCKETS, f"{write} {self.buckets.encode()}")
+        return {CEILING: f"{self.ceiling} {write}", meta_seal.BUCKETS: sums}
 
 
 def highest_promise(records: Mapping[bytes, bytes]) -> int:

@@ -6,6 +6,7 @@ import random
 import shutil
 import sqlite3
 from collections import Counter
+from itertools import pairwise
 from pathlib import Path
 from unittest import mock
 
@@ -214,6 +215,11 @@ async def test_blanks_need_paxos_mode_the_feature_and_three_replicas(sqlite_kit,
     assert storage._records.ceiling == (7 if mode == "paxos" else None)
 
 
+def test_the_checksum_of_a_long_row_always_takes_the_same_space():
+    values = [checksum.with_fixed_size("name", f"{number} +/=" * number) for number in range(100)]
+    assert min([checksum.of_meta("name", value) for value in values]) >= 1 << 31
+
+
 # Damage anywhere
 
 
@@ -330,6 +336,23 @@ async def misdirect_the_metadata_onto_the_only_changed_row(store):
     assert store.outcome() is None
 
 
+async def misdirect_each_write_of_the_metadata_onto_the_index(store):
+    """All rows are intact, but the node would forget a peer. Its earlier seal must not survive in a free page."""
+    await store.fill({b"long": None})
+    storage, images = await store.kit.open(), []
+    for number in range(8):
+        await storage.remember_peer(3, f"uuid {number}")
+        await storage.queue.submit(storage._maintenance.checkpoint_wal)
+        images.append(store.path.read_bytes())
+    await store.kit.crash(storage)
+    store.path.with_name("paxoskv.db-wal").write_bytes(bytes(100))  # It would have the last page again.
+    for old, new in pairwise(images):
+        store.old, store.new = old, new
+        store.misdirect(store.page_with(b"peer/3", INDEX_LEAF), store.page_with(KEY, INDEX_LEAF))
+        with mock.patch.object(integrity, "_check_wal"), pytest.raises(StorageError, match="metadata_seal"):
+            store.rebuild()
+
+
 async def hide_a_row_of_the_metadata(store):
     await store.fill()
     with contextlib.closing(sqlite3.connect(store.path, isolation_level=None)) as database:
@@ -431,6 +454,13 @@ WRITER = "paxoskv.storage.database.record_writer:RecordWriter."
 RUN, CONDITIONS = REBUILD + "_Rebuild.run", REBUILD + "_check_conditions"
 MUTANTS = {
     Mutant(
+        "the seal moves between pages",
+        "H11",
+        "paxoskv.storage.database.checksum:with_fixed_size",
+        ">= 1 << 31",
+        ">= 0",
+    ): misdirect_each_write_of_the_metadata_onto_the_index,
+    Mutant(
         "writes leave the ceiling", "H1", WRITER + "_commit", "max(summary.ceiling, self._highest)", "0"
     ): flip_a_value,
     Mutant(
@@ -485,6 +515,7 @@ MUTANTS = {
         flip_the_bucket_sums,
         lose_a_key_in_table_and_index,
         misdirect_the_metadata_onto_the_only_changed_row,
+        misdirect_each_write_of_the_metadata_onto_the_index,
         hide_a_row_of_the_metadata,
         flip_the_engines_record,
         lose_the_write_of_the_engines_record,
