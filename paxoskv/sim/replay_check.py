@@ -9,20 +9,26 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 
 import msgpack
 
-from paxoskv.paxos.ballot import ballot_of, show_ballot, show_version
+from paxoskv.core.blanks import is_blank
+from paxoskv.paxos.ballot import ballot_of, is_bound, show_ballot, show_version
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import GcRequest, Message, Purged, Shortened
-from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.records import Record, Records, with_bound
 from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import EMPTY
 from paxoskv.wire import paxos
+
+
+def as_loaded(row: bytes | None) -> bytes | None:
+    """Return a row in the form that can be decoded. A blank gets the lowest bound that a load could give it."""
+    return with_bound(row, 0) if row is not None and is_blank(row) else row
 
 
 class ReplayCheck:
     """One comparison of a running engine with its disk.
 
     `rows` are the journal's committed rows, the last of which has the sequence number `committed`. The engine may not
-    have heard of that commit yet. Nothing is required of the keys in `damaged`.
+    have heard of that commit yet. Nothing is required of the keys in `damaged`. A blank in `records` excuses nothing.
     """
 
     def __init__(
@@ -97,7 +103,7 @@ class ReplayCheck:
                 )
 
     def _record(self, engine: PaxosEngine, key: bytes) -> Record:
-        return engine.records.resident.get(key) or Records(0).decode(key, self._records.get(key))
+        return engine.records.resident.get(key) or Records(0).decode(key, as_loaded(self._records.get(key)))
 
     def _compare(self, before: Record, after: Record) -> None:
         """Require the node's durable state. A checkpoint may also have saved a later vote, but no later deletion."""
@@ -107,6 +113,15 @@ class ReplayCheck:
             # a higher promise has been saved. The drop and that Prepare alone would have left the same state.
             votes.append((0, EMPTY))
         durable = votes[-1][0]
+        if after.is_blank:
+            self._check_blank(before, after, durable)
+            return
+        if is_bound(durable) and (after.accepted, after.register) not in votes:
+            # The row is readable again, or the replay has purged the blank and then repeated what the blank hides.
+            assert after.accepted < durable, (
+                f"(H2) {crash} give it a vote {show_version(after.accepted)} on {key!r} above its blank"
+            )
+            return
         assert after.accepted >= durable, f"(D1) {crash} lose its vote {show_version(durable)} on {key!r}"
         assert (after.accepted, after.register) in votes, (
             f"(D3) {crash} give it a vote {show_version(after.accepted)} on {key!r} that it does not have"
@@ -116,6 +131,16 @@ class ReplayCheck:
             assert after.promised == before.promised, (
                 f"(D3) {crash} give it a promise {show_ballot(after.promised)} on {key!r} that it does not have"
             )
+
+    def _check_blank(self, before: Record, after: Record, durable: int) -> None:
+        """Require a replay to leave a blank only for a blank row, with a bound above the durable state (H2, H8)."""
+        key, crash = before.key, self._crash
+        assert is_blank(self._records.get(key, b"")), f"(H2) {crash} give it a blank for the intact row of {key!r}"
+        if is_bound(durable):
+            return  # Neither engine knows what the blank hides.
+        assert after.accepted > durable, f"(H8) {crash} give it a blank below its vote on {key!r}"
+        if self._is_promise_committed(before):
+            assert after.promised >= before.promised, f"(H8) {crash} give it a blank below its promise on {key!r}"
 
     def _is_promise_committed(self, record: Record) -> bool:
         """Whether the journal is known to have the record's promise.

@@ -23,6 +23,7 @@ from paxoskv.sim.workload import DRAWN_MIXES
 __all__ = [
     "Configuration",
     "add_arriving_slots",
+    "add_blanks",
     "add_moves",
     "add_rare_paths",
     "add_retries",
@@ -30,6 +31,7 @@ __all__ = [
     "add_transactions",
     "draw",
     "draw_swarm",
+    "suits_blanks",
     "suits_damage",
     "suits_take_overs",
 ]
@@ -50,6 +52,7 @@ _SLOW_ROUNDS_SHARE: Final = 0.1
 _CHECKING_SHARE: Final = 0.3
 _TRIM_STALL_S_MAX: Final = 1.0
 _SMALL_CACHE_BYTES: Final = 2000
+_EXCESS_BLANKS_SHARE: Final = 0.2
 
 
 def draw(
@@ -284,6 +287,26 @@ def suits_damage(configuration: Configuration) -> bool:
     """Whether a run has faults, must survive one damaged disk, and has a cache so small that rows are read back."""
     is_redundant = configuration.mode == "paxos" and configuration.nodes >= 3
     return is_redundant and bool(configuration.faults) and configuration.cache_bytes <= _SMALL_CACHE_BYTES
+
+
+def suits_blanks(configuration: Configuration) -> bool:
+    """Whether a run has faults but no stale rows, and has or may get enough nodes to repair a blank."""
+    is_redundant = configuration.mode == "paxos" and (configuration.nodes >= 3 or configuration.moves)
+    return is_redundant and bool(configuration.faults) and not configuration.damage
+
+
+def add_blanks(configuration: Configuration) -> Configuration:
+    """Make rows unreadable. Most of these runs have a cache so small that rows are read back."""
+    rng = configuration.new_rng("has blanks")
+    is_excessive = rng.random() < _EXCESS_BLANKS_SHARE
+    return replace(
+        configuration,
+        # Without a limit, frequent damage would end all progress after the first few operations.
+        blanks=rng.choice((0.03, 0.1) if is_excessive else (0.03, 0.1, 0.3)),
+        excess_blanks=is_excessive,
+        cache_bytes=rng.choice((1, 1500, configuration.cache_bytes)),
+        journal_bytes=rng.choice((1000, configuration.journal_bytes)),
+    )
 
 
 def suits_take_overs(configuration: Configuration) -> bool:

@@ -34,9 +34,10 @@ class Damage:
             return
         engines = {node: each.engine for node, each in self._members.present.items() if each.engine is not None}
         newest, keys = self._members.cluster_map, sorted(filter(None, disk.records))
-        allowed = [
-            key for key in keys if key in disk.earlier and self._mode.may_lose(replica.number, engines, newest, key)
-        ]
+        # With a blank on another replica, the loss of a row would be a second fault.
+        blank = {key for each in self._members.everybody.values() for key in each.disk.ever_blank}
+        candidates = [key for key in keys if key in disk.earlier and key not in blank]
+        allowed = [key for key in candidates if self._mode.may_lose(replica.number, engines, newest, key)]
         if not allowed:
             return
         start, hides = keys.index(rng.choice(allowed)), rng.random() < _HIDING_SHARE

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from paxoskv.core.blanks import encode_blank, is_blank, promise_of
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.records.bloom import FilterUpdate
@@ -47,6 +48,13 @@ class Disk:
         """
         self.incarnation = 0
         self.records: dict[bytes, bytes] = {}
+        """What a read of each row returns."""
+        self.unreadable: dict[bytes, bytes] = {}
+        """The true contents of the rows that fail their checksum. `records` has a blank for each."""
+        self.ever_blank: set[bytes] = set()
+        """The keys whose row has been unreadable at any time."""
+        self._ceiling = 0
+        """Paxos: the highest promise that any row has had (H1)."""
         self.keeps_earlier = False
         self.earlier: dict[bytes, list[bytes | None]] = {}
         """With `keeps_earlier`: the last few contents of each row before its present one. None is no row."""
@@ -198,6 +206,7 @@ class Disk:
         """Atomically write one checkpoint slice. A record of None deletes its key."""
 
         def flushed() -> None:
+            self._raise_ceiling(records)
             for key, record in records:
                 self.damaged.record_write(key)
                 if record is None:
@@ -212,6 +221,23 @@ class Disk:
             then()
 
         self._slowly(_SLOW_FLUSH_PROBABILITY, flushed)
+
+    def _raise_ceiling(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Account for a slice that is about to replace its rows, including any that are unreadable."""
+        for key, record in records:
+            if key and record is not None:
+                assert not is_blank(record) or self.has_blank(key), f"(H2) a blank replaces the row of {key!r}"
+                self._ceiling = max(self._ceiling, promise_of(record))
+            self.unreadable.pop(key, None)
+        self.records.update(dict.fromkeys(self.unreadable, encode_blank(self._ceiling)))
+
+    def has_blank(self, key: bytes) -> bool:
+        """Whether the key's row is unreadable, or is a blank that a checkpoint has stored."""
+        return is_blank(self.records.get(key, b""))
+
+    def blank_keys(self) -> list[bytes]:
+        """Return all keys with such a row."""
+        return [key for key in sorted(self.ever_blank) if self.has_blank(key)]
 
     # The key filter.
 
@@ -269,6 +295,16 @@ class Disk:
             del self.records[key]
         else:
             self.records[key] = row
+
+    def make_unreadable(self, key: bytes) -> None:
+        """Let a row fail its checksum until it is written again."""
+        self.unreadable[key] = self.records[key]
+        self.records[key] = encode_blank(self._ceiling)
+        self.ever_blank.add(key)
+
+    def make_readable(self, key: bytes) -> None:
+        """Give an unreadable row its contents back."""
+        self.records[key] = self.unreadable.pop(key)
 
     def hold_next_commit(self, seconds: float) -> None:
         """Let the next commit take this long, while other requests proceed."""

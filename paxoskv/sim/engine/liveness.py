@@ -8,6 +8,7 @@ from typing import Final
 from paxoskv.core import guard, operations
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.slots import key_slot
+from paxoskv.sim.engine.blanks import Blanks
 from paxoskv.sim.engine.call import OK, RecordedCall
 from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.contention import Contention
@@ -53,11 +54,39 @@ class Liveness:
         self._carrier = carrier
         self._workload = workload
 
-    def check(self, moves: Moves, watchers: list[Watcher]) -> None:
+    def check(self, moves: Moves, watchers: list[Watcher], blanks: Blanks) -> None:
         """Run the cluster until it is idle. Raises LivenessError if a step exceeds its bound."""
         self._wait_for_restarts()
+        if not (lost := blanks.lost_keys(self._members.cluster_map)):
+            try:
+                self._check_all_keys(moves, watchers)
+                return
+            except LivenessError:
+                # A move that was requested before the last rows were damaged may have begun only now.
+                if not (lost := blanks.lost_keys(self._members.cluster_map)):
+                    raise
+        blanks.marks["keys lost to blanks"] += len(lost)
+        self._probe_others(lost, moves, watchers)
+
+    def _probe_others(self, lost: list[bytes], moves: Moves, watchers: list[Watcher]) -> None:
+        """Require the keys that are not `lost` to be available.
+
+        Nothing is required while a move waits for a lost key, or if a transaction's outcome may be stored in one.
+        """
+        for watcher in watchers:
+            watcher.stop()
+        if self._configuration.transactions or (self._configuration.moves and not moves.is_settled()):
+            return
+        for key in [key for key in self._workload.keys if key not in lost]:
+            for number in self._probed_nodes(key):
+                self._probe_with(number, key, writes=False)
+                self._probe_with(number, key, writes=True)
+
+    def _check_all_keys(self, moves: Moves, watchers: list[Watcher]) -> None:
         if self._configuration.moves:
             self._wait_for_moves(moves)
+        if self._configuration.blanks:
+            self._wait_for_blanks()
         self._wait_for_watchers(watchers)
         if self._configuration.sweeps:
             self._wait_for_repair()
@@ -102,6 +131,18 @@ class Liveness:
             if self._timeline.now >= until:
                 epochs = {number: replica.durable_map_epoch() for number, replica in self._replicas.items()}
                 raise LivenessError(f"the change to epoch {before.epoch} did not complete: {before.move}, {epochs}")
+
+    def _wait_for_blanks(self) -> None:
+        """Scrub every disk once, and wait until no node has a blank, without client traffic (H9)."""
+        for replica in self._replicas.values():
+            # With sweeps, the engine itself must find the blanks that an earlier incarnation has stored.
+            disk = replica.disk
+            replica.rewrite_rows(list(disk.unreadable) if self._configuration.sweeps else disk.blank_keys())
+        until = self._timeline.now + _REPAIR_S_MAX
+        while left := {number: keys for number, each in self._replicas.items() if (keys := each.blank_keys())}:
+            if self._timeline.now >= until:
+                raise LivenessError(f"(H9) these nodes keep blanks: {left}")
+            self._timeline.run(self._timeline.now + 0.25)
 
     def _wait_for_watchers(self, watchers: list[Watcher]) -> None:
         """Require every watcher to reach each key's final state, without any further write."""

@@ -1,6 +1,7 @@
 """Online membership changes in a simulated cluster. This plays the operators; the engines carry out each move."""
 
 import random
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
@@ -27,6 +28,8 @@ class Moves:
     def __init__(self, timeline: Timeline, members: Members, configuration: Configuration) -> None:
         self.marks = {"moves begun": 0, "moves finished": 0, "moves aborted": 0, "lost joiners removed": 0}
         self.enabled = True
+        self.allows_map: Callable[[ClusterMap], bool] = lambda successor: True
+        """Whether the operators may begin a move with this map."""
         self._timeline = timeline
         self._members = members
         self._changes_replicas = configuration.mode == "paxos"
@@ -48,8 +51,12 @@ class Moves:
         current = replica.cluster_map
         if not replica.up or (current.move is not None and not aborts):
             self._timeline.after(_POLL_S, self._attempt, node, aborts, attempts - 1)
+        elif current.move is not None:
+            replica.propose_map(current.abort_move())
+        elif self.allows_map(successor := self._draw_change(current)):
+            replica.propose_map(successor)
         else:
-            replica.propose_map(self._draw_change(current) if current.move is None else current.abort_move())
+            self._timeline.after(_POLL_S, self._attempt, node, aborts, attempts - 1)
 
     def _draw_change(self, current: ClusterMap) -> ClusterMap:
         rng = self._rng

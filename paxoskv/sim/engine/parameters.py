@@ -144,6 +144,10 @@ class Configuration:
     """Paxos: how long a forwarded write waits for its owner. A lookup of the owner delays collection about as long."""
     damage: float = 0.0
     """Probability, at each operation, that one particular node's disk loses a page write or hides rows."""
+    blanks: float = 0.0
+    """Paxos: probability, at each operation, that a few rows of some node become unreadable."""
+    excess_blanks: bool = False
+    """Whether a key may get too many blanks for a repair. Only the other keys must then be available."""
     checkpoint_races: float = 0.0
     """Paxos: probability that a checkpoint overtakes a journal row that copies, drops or purges records."""
     returning_slots: float = 0.0

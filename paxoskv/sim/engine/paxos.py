@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxoskv.core import features
+from paxoskv.core.blanks import is_blank
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.core.slots import key_slot
@@ -24,6 +25,7 @@ from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
 from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncedPromises, SyncInvariant
 from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.sim.engine.whole_forms import WholeForms
+from paxoskv.sim.replay_check import as_loaded
 from paxoskv.wire import paxos
 
 # With fewer, the other replicas are no quorum.
@@ -121,6 +123,7 @@ class _Watch:
         if node not in self._recoveries:
             self._disks[node] = disk
             self._recoveries[node] = RecoveryCheck(disk)
+            self._refinement.ever_blank[node] = disk.ever_blank
         return _build(node, disk, first_map, rng, configuration)
 
     def started(self, node: int, engine: Engine[Any]) -> None:
@@ -129,6 +132,7 @@ class _Watch:
         self._refinement.started(
             node, engine.cluster_map, recovered, engine.acceptor.promise_floor, self._disks[node].damaged
         )
+        self._check_blanks(node, engine)
         self._syncs.record_start(node)
         for _, journal in self._queued.pop(node, []):
             self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.
@@ -144,6 +148,7 @@ class _Watch:
             effects.sends = {peer: self._whole.of_messages(sent) for peer, sent in effects.sends.items()}
         self._refinement.check_iteration(node, effects, engine.acceptor.store.sequence, later)
         self.rewind_damaged(node, engine)
+        self._check_blanks(node, engine)
         self._joins.check(engine, effects.journal)
         self._recoveries[node].check(engine, [effects.journal, *[journal for _, journal in self._queued[node]]])
         if engine.context.epoch:
@@ -151,6 +156,15 @@ class _Watch:
             self._promises.check(engine, self._disks[node].damaged)
         for messages in effects.sends.values():
             self._see(messages)
+
+    def _check_blanks(self, node: int, engine: PaxosEngine) -> None:
+        """Check the bound of each blank in memory, which only a damaged row may have caused."""
+        disk = self._disks[node]
+        for key in sorted(disk.ever_blank):
+            record = engine.records.resident.get(key)
+            if record is not None and record.is_blank:
+                assert disk.has_blank(key), f"(H2) node {node} has a blank for the intact row of {key!r}"
+                self._refinement.check_bound(node, key, record.promised)
 
     def journaled(self, node: int, sequence: int, journal: Sequence[Any]) -> None:
         self._queued[node].append((sequence, self._whole.of_entries(journal) if self._has_short_accepts else journal))
@@ -236,13 +250,13 @@ def _open_rounds(engine: Engine[Any], key: bytes) -> Iterator[int]:
 def _record(engine: Engine[Any], stored: bytes | None, key: bytes) -> Record:
     assert isinstance(engine, PaxosEngine)
     record = engine.records.resident.get(key)
-    return Records(0).admit(key, stored) if record is None else record
+    return Records(0).admit(key, as_loaded(stored)) if record is None else record
 
 
 def _recovered(engine: Engine[Any], disk: Disk, key: bytes) -> tuple[int, int, bytes]:
     """Return the state that a node goes on from, which may be a confirmed tombstone instead of an older row (I4)."""
     assert isinstance(engine, PaxosEngine)
-    record = engine.records.resident.get(key) or engine.records.decode(key, disk.records.get(key))
+    record = engine.records.resident.get(key) or engine.records.decode(key, as_loaded(disk.records.get(key)))
     return record.promised, record.accepted, record.register
 
 
@@ -258,6 +272,8 @@ def _refuses(engine: Engine[Any], stored: bytes | None, key: bytes, states: list
 
 def _content(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
     version, register = _state(engine, stored, key)
+    if ballots.is_bound(version):
+        return "a blank"
     return (version, register) if register and not is_tombstone(register) else None
 
 
@@ -267,6 +283,8 @@ def _guard(engine: Engine[Any], stored: bytes | None, key: bytes) -> bytes:
 
 def _is_older(engine: Engine[Any], key: bytes, stored: bytes) -> bool:
     assert isinstance(engine, PaxosEngine)
+    if is_blank(stored):
+        return False
     record = engine.records.resident.get(key)
     saved = Records(0).admit(key, stored)
     if record is None or ballots.ballot_of(engine.acceptor.floor) >= saved.promised:

@@ -23,7 +23,7 @@ class RecoveryCheck:
 
     A comparison is slow, so it samples the changes of the database and cache. It follows each of them while records are
     being deleted or copied, or the journal has such an entry. Only then can a replay find a record that is not simply a
-    later state of the one that the entry changed.
+    later state of the one that the entry changed. It does the same while the disk has a blank.
     """
 
     def __init__(self, disk: Disk) -> None:
@@ -47,15 +47,16 @@ class RecoveryCheck:
         self._seen = state
         self._changes += 1
         is_watched = self._watched_until >= 0 or any(copies_or_deletes(entry) for row in uncommitted for entry in row)
-        if is_watched or not self._changes % _SAMPLED_CHANGES:
+        if is_watched or not self._changes % _SAMPLED_CHANGES or disk.blank_keys():
             self.compare(engine)
             if self._watched_until <= disk.trimmed:
                 self._watched_until = -1
 
     def compare(self, engine: PaxosEngine) -> None:
-        """Compare now."""
+        """Compare now. After a crash, the unreadable rows may stay so or be readable again."""
         disk = self._disk
-        ReplayCheck(engine, disk.records, disk.replay(), engine.acceptor.store.durable, disk.damaged).run()
+        for records in (disk.records, disk.records | disk.unreadable) if disk.unreadable else (disk.records,):
+            ReplayCheck(engine, records, disk.replay(), engine.acceptor.store.durable, disk.damaged).run()
 
 
 class SyncInvariant:
@@ -110,8 +111,8 @@ class SyncInvariant:
             # The votes of this iteration may have been cast after the node read its own page.
             recent = {key for entry in journal if isinstance(entry, Proposals) for key in entry.accept_keys}
             for key, record in engine.records.resident.items():
-                # The sources may have no record of a partly collected tombstone.
-                if key >= start and key not in recent and record.accepted and not is_tombstone(record.register):
+                # The sources may have no record of a partly collected tombstone. A blank's bound is no vote.
+                if key >= start and key not in recent and record.register and not is_tombstone(record.register):
                     held[key] = record.accepted
 
     def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:

@@ -16,6 +16,7 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Shortened, TakeOver
 from paxoskv.sim.engine.call import is_same_stream
 from paxoskv.sim.engine.configuration import Configuration
@@ -376,6 +377,17 @@ class Replica:
         if self.engine is not None:
             self.engine.command(name, argument, self.clock())
             self._schedule()
+
+    def rewrite_rows(self, keys: Sequence[bytes]) -> None:
+        """Report damaged rows, as a scrub does."""
+        if isinstance(self.engine, PaxosEngine):
+            self.engine.rewrite_rows(keys, self.clock())
+            self._schedule()
+
+    def blank_keys(self) -> list[bytes]:
+        """Return the keys that are blank on the node's disk or in its memory."""
+        in_memory = self.engine.blank_keys() if isinstance(self.engine, PaxosEngine) else []
+        return sorted({*self.disk.blank_keys(), *in_memory})
 
     def _on_committed(self, sequence: int) -> None:
         self._runner.committed = sequence

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from paxoskv.sim.engine import history, transaction_history
 from paxoskv.sim.engine.configuration import (
     add_arriving_slots,
+    add_blanks,
     add_moves,
     add_rare_paths,
     add_retries,
@@ -21,6 +22,7 @@ from paxoskv.sim.engine.configuration import (
     add_transactions,
     draw,
     draw_swarm,
+    suits_blanks,
     suits_damage,
     suits_take_overs,
 )
@@ -43,6 +45,7 @@ _TAKE_OVERS_SHARE: Final = 0.25
 _ARRIVING_SHARE: Final = 0.4
 _DAMAGE_SHARE: Final = 0.5
 _DAMAGE: Final = 0.5
+_BLANKS_SHARE: Final = 0.3
 _OPTIONAL: Final = (
     "turn_s",
     "retryable",
@@ -52,6 +55,7 @@ _OPTIONAL: Final = (
     "commit_stall_s",
     "trim_stall_s",
     "damage",
+    "blanks",
     "checkpoint_races",
 )
 """The parameters that shrinking tries to set to 0."""
@@ -62,6 +66,7 @@ _PARAMETERS: Final = {
         fixed=("seed", "mode", "moves", "replicas", "distant_s"),
         positive=("clients", "in_flight", "keys", "nodes", "operations"),
         probabilities=(
+            "blanks",
             "checkpoint_races",
             "damage",
             "expiring",
@@ -173,7 +178,7 @@ class Simulations:
     replicas: int = 0
     transactions: bool | None = None
     """Whether clients use transactions. With None, they do in a share of the seeds, which have fewer operations.
-    Only then is damage drawn too."""
+    Only then are damage and blanks drawn too."""
 
     def configuration(self, seed: int) -> Configuration:
         """Return the configuration for `seed`. Raises ValueError if the overrides are invalid for it."""
@@ -200,6 +205,8 @@ class Simulations:
             drawn = replace(drawn, short_accepts=True)
         if self.transactions is None and suits_damage(drawn) and drawn.new_rng("is damaged").random() < _DAMAGE_SHARE:
             drawn = replace(drawn, damage=_DAMAGE)
+        if self.transactions is None and suits_blanks(drawn) and drawn.new_rng("is blank").random() < _BLANKS_SHARE:
+            drawn = add_blanks(drawn)
         return change(drawn, self.changes)
 
     def simulate(self, seed: int) -> Report:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.rare_branches import branch_counts
 from paxoskv.core.results import Result
+from paxoskv.sim.engine.blanks import Blanks
 from paxoskv.sim.engine.call import RecordedCall
 from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.checkpoint_races import CheckpointRaces
@@ -89,6 +90,8 @@ class Simulation:
         self._moves = Moves(timeline, members, configuration)
         self._injector = Injector(timeline, members, configuration, mode, self._network, self._moves, trace)
         self._damage = Damage(members, configuration, mode)
+        self._blanks = Blanks(timeline, members, configuration)
+        self._moves.allows_map = self._blanks.allows_map
         self._carrier = carrier = CallCarrier(timeline, members, configuration, trace)
         transactions = TransactionWorkload(configuration, workload)
         self._clients = Clients(timeline, members, configuration, carrier, workload, transactions, self._on_operation)
@@ -106,9 +109,9 @@ class Simulation:
             self._run_workload()
             self._replication.finish()
             self._injector.heal()
-            self._races.is_enabled = False
+            self._races.is_enabled = self._blanks.is_enabled = False
             if not self.configuration.may_diverge:
-                self._liveness.check(self._moves, self._watchers)
+                self._liveness.check(self._moves, self._watchers, self._blanks)
         # Each handler uses a different variable because mypyc allows only one type per variable.
         except LivenessError as timeout:
             failure = Failure("liveness", str(timeout))
@@ -151,6 +154,7 @@ class Simulation:
         marks.update({name: count - counts_before[name] for name, count in self._branch_counts().items()})
         marks.update(self._moves.marks)
         marks.update(self._damage.marks)
+        marks.update(self._blanks.marks)
         marks.update(self._races.marks)
         marks.update(self._carrier.retries.marks)
         if self._mode.specification is not None:
@@ -176,6 +180,7 @@ class Simulation:
     def _on_operation(self, number: int, origin: int) -> None:
         self._injector.on_operation(number, origin)
         self._damage.on_operation()
+        self._blanks.on_operation()
 
     def _build(self, number: int) -> Replica:
         replica = Replica(
@@ -204,6 +209,7 @@ class Simulation:
 
     def _crashed(self, replica: Replica) -> None:
         self._carrier.node_crashed(replica.number)
+        self._blanks.on_crash(replica)
 
     def _elected(self) -> None:
         self._injector.on_election()

@@ -3,6 +3,9 @@
 The engine journals every step that it grants and no other (D3), so these acceptors must grant each one too. A step that
 it refuses or ignores counts as a lost message. The reference has one key and no disk, and never copies a vote. So moves
 and restarts are extensions, each with its own condition here.
+
+A blank is no extension. The reference keeps the promise and the vote that the blank hides, so it must grant whatever
+the blank grants, and only its true vote may count in a quorum.
 """
 
 from collections import Counter, defaultdict, deque
@@ -11,6 +14,7 @@ from functools import partial
 
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.slots import key_slot
+from paxoskv.paxos.ballot import is_bound
 from paxoskv.paxos.messages import GcRequest, MapState, Message, Proposals, Purged, Reserved, SyncPage, TakeOver
 from paxoskv.paxos.reference import (
     NO_BALLOT,
@@ -47,6 +51,8 @@ class Acceptors:
         self._durable: dict[bytes, tuple[Ballot, Vote]] = {}
         self._reached_in: dict[tuple[bytes, Ballot, Version], int] = {}
         """By state of an acceptor: the last journal row since the restart that has led to it."""
+        self._hidden: dict[bytes, set[tuple[Ballot, Version]]] = defaultdict(set)
+        """By key that was blank at its last restart: the uncommitted states that its unreadable row may hold."""
         self._committed = 0
         """The last committed row."""
         self._dropped: set[tuple[bytes, Version]] = set()
@@ -233,6 +239,13 @@ class Acceptors:
         """Return the version of the latest durable vote."""
         return (self._durable[key][1] if key in self._durable else NO_VOTE).version
 
+    def check_bound(self, key: bytes, bound: Ballot) -> None:
+        """Check that a blank's bound covers the durable promise and vote that it hides (H2, H8)."""
+        promised, vote = self._durable.get(key, (NO_BALLOT, NO_VOTE))
+        self._counts["bounds checked"] += 1
+        if bound < promised or bound <= vote.version.ballot:
+            raise self._tree_of(key).error(f"(H2) the bound of node {self._node} is below what its blank hides")
+
     def rewind(self, key: bytes, stored: Recovered) -> None:
         """Extension: an acceptor continues from a damaged row. What it has lost still counts in the key's tree."""
         ballot, packed, encoded = stored(key)
@@ -251,7 +264,7 @@ class Acceptors:
         """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them.
 
         So each key must be in its durable state, or in one that an uncommitted row led to. A key whose row has been
-        damaged may have any promise and any proposal.
+        damaged may have any promise and any proposal. A key that is blank continues from its durable state.
         """
         if promise_floor < self._reserved:
             raise RefinementError(f"(P5) node {self._node} restarts with a promise floor below its reservation")
@@ -261,8 +274,12 @@ class Acceptors:
         self._floors = self._durable_floors
         for tree in trees:
             packed_ballot, packed, encoded = recovered(tree.key)
-            promised, vote = to_ballot(packed_ballot), tree.vote_for(packed, encoded) if packed else NO_VOTE
             durable = self._durable.get(tree.key, (NO_BALLOT, NO_VOTE))
+            if is_bound(packed):
+                self._hidden[tree.key].update(self._uncommitted_states(tree.key))
+                promised, vote = durable
+            else:
+                promised, vote = to_ballot(packed_ballot), tree.vote_for(packed, encoded) if packed else NO_VOTE
             if (promised, vote.version) != (durable[0], durable[1].version):
                 if tree.key in damaged:
                     self._record_loss(tree.key)
@@ -270,14 +287,29 @@ class Acceptors:
                     self._counts["exempt: tombstones dropped again"] += 1
                 elif promised < durable[0] or vote.version < durable[1].version:
                     raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
-                elif self._reached_in.get((tree.key, promised, vote.version), 0) <= self._committed:
+                elif (promised, vote.version) not in self._recoverable_states(tree.key):
                     raise tree.error(f"(D3) node {self._node} restarts with a promise or vote that it did not have")
+            if not is_bound(packed):
+                self._hidden.pop(tree.key, None)
             tree.exposures.unpin(self._node)
             self._acceptors[tree.key] = CollectingAcceptor(promised, vote)
             self._store(tree.key, promised, vote, None)
             self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
         self._reached_in.clear()
         self._committed = 0
+
+    def _uncommitted_states(self, key: bytes) -> list[tuple[Ballot, Version]]:
+        return [state[1:] for state, row in self._reached_in.items() if state[0] == key and row > self._committed]
+
+    def _recoverable_states(self, key: bytes) -> list[tuple[Ballot, Version]]:
+        """Return the states other than the durable one that a restart may find.
+
+        A row that is readable again may have an uncommitted state of an earlier incarnation. The replay then adds the
+        promises and votes that syncs have journaled for the blank.
+        """
+        promised, vote = self._durable.get(key, (NO_BALLOT, NO_VOTE))
+        hidden = self._hidden.get(key, ())
+        return self._uncommitted_states(key) + [(max(promised, each[0]), max(vote.version, each[1])) for each in hidden]
 
     def _is_dropped_again(self, key: bytes, promised: Ballot) -> bool:
         """Whether a replay may have left only this promise, by removing a tombstone that was accepted after its drop.

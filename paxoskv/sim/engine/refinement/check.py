@@ -10,6 +10,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.engine import Effects
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.paxos.ballot import is_bound
 from paxoskv.paxos.messages import (
     Accepted,
     Forwards,
@@ -36,6 +37,8 @@ class Refinement:
         self.violation = ""
         self.counts: Counter[str] = Counter()
         """How often each check, extension and exemption has applied."""
+        self.ever_blank: dict[int, Container[bytes]] = {}
+        """By node: the keys whose row has been unreadable. Only for those may it report a bound."""
         self._placements: dict[int, Placement] = {}
         self._trees: dict[bytes, Tree] = {}
         self._acceptors: dict[int, Acceptors] = {}
@@ -84,6 +87,10 @@ class Refinement:
     def rewind(self, node: int, key: bytes, stored: Recovered) -> None:
         """Continue from a node's damaged row."""
         self._run(self._acceptors[node].rewind, key, stored)
+
+    def check_bound(self, node: int, key: bytes, bound: int) -> None:
+        """Check a blank that a node has in memory."""
+        self._run(self._acceptors[node].check_bound, key, to_ballot(bound))
 
     def committed(self, node: int, sequence: int) -> None:
         """Count the promises and votes that have become durable."""
@@ -245,7 +252,9 @@ class Refinement:
 
     def _check_versions(self, node: int, request: Reads, reply: Versions) -> None:
         for key, packed in zip(request.keys, reply.versions, strict=True):
-            if packed:
+            if is_bound(packed) and key in self.ever_blank.get(node, ()):
+                self.counts["bounds reported"] += 1
+            elif packed:
                 self._check_revealed(node, key, packed)
 
     def _check_revealed(self, node: int, key: bytes, packed: int) -> None:
