@@ -92,12 +92,12 @@ class ReplayCheck:
         """Check rule U3's argument for the entry that the replay has reached: a skipped vote must have no effect.
 
         Its record has that vote or a later one, or else the journal goes on to delete the key. The record is then void,
-        or in whatever state a checkpoint has saved since the deletion.
+        or in whatever state a checkpoint has saved since the deletion. A blank skips every vote (H8).
         """
         request = entry.request
         for key, version, base in zip(request.accept_keys, request.accept_versions, entry.bases, strict=True):
             found = self._record(self._recovered, key).accepted
-            if base and found != base and key not in self._damaged:
+            if base and found != base and key not in self._damaged and not is_bound(found):
                 assert found >= version or self._deleted_at.get(key, -1) > position, (
                     f"(U3) {self._crash} skip its vote {show_version(version)} on {key!r} at {show_version(found)}"
                 )
