@@ -142,6 +142,8 @@ class Liveness:
         while left := {number: keys for number, each in self._replicas.items() if (keys := each.blank_keys())}:
             if self._timeline.now >= until:
                 raise LivenessError(f"(H9) these nodes keep blanks: {left}")
+            for number in left:
+                self._replicas[number].checkpoint()  # A dropped or purged record's row waits for a periodic one (J1).
             self._timeline.run(self._timeline.now + 0.25)
 
     def _wait_for_watchers(self, watchers: list[Watcher]) -> None:

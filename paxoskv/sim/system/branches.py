@@ -17,7 +17,7 @@ from paxoskv.sim.system.scenario import (
     TRIALS,
 )
 
-EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
+EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked", "service of blank keys not checked")
 """Counters of the runs in which a check did not apply."""
 TRANSACTION_BRANCHES: Final = (
     *[f"fault {kind}" for kind in COORDINATOR_FAULTS],
@@ -60,6 +60,7 @@ PIPELINE_BRANCHES: Final = (
     *[f"pipelined call {outcome}" for outcome in ("ok", "failed", "unknown")],
     *[f"pipelined watched EXEC {outcome}" for outcome in ("ok", "aborted")],
 )
+BLANK_BRANCHES: Final = ("rows unreadable", "repaired_blanks")
 CACHE_BRANCHES: Final = ("cache warmed", "cache shrunk", "table split")
 """A cache counts as shrunk only if it has to evict records for that."""
 _BOTH_MODES: Final = (
@@ -120,6 +121,10 @@ _BOTH_MODES: Final = (
     "redis error UNAVAILABLE",
 )
 RARE_BRANCHES: Final = {
-    "paxos": (*_BOTH_MODES, "preemptions", "takeovers", "repaired", "fenced_requests", "sync_disputes", "purged_keys"),
+    "paxos": (
+        *_BOTH_MODES,
+        *BLANK_BRANCHES,
+        *("preemptions", "takeovers", "repaired", "fenced_requests", "sync_disputes", "purged_keys"),
+    ),
     "raft": (*_BOTH_MODES, "stepped_down", "snapshots_taken", "load_stalls", "transfers", "refused_while_behind"),
 }

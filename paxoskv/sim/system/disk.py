@@ -11,12 +11,13 @@ import errno
 import os
 import random
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, cast
 
 from msgspec import Struct
 
+from paxoskv.core.blanks import encode_blank, is_blank
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.server.lifecycle.data_directory import DataDirectory
@@ -74,6 +75,7 @@ class Drive:
         """Whether `damage_page` has changed the current database."""
         self.has_changed_since_mark = False
         """Whether an image has replaced the files since the last mark."""
+        self._readable_after_crash: set[bytes] = set()
         self._latencies_s = {channel: latency_s * rng.choice((0.3, 1, 1, 4)) for channel in CHANNELS}
 
     @property
@@ -115,6 +117,31 @@ class Drive:
         database.is_large = self.is_damaged = True
         return True
 
+    def make_unreadable(self, keys: Iterable[bytes], until_crash: bool = False) -> None:
+        """Let rows fail their checksum until they are written or, as after an error in a cache, until a crash.
+
+        A Paxos node must repair these rows, so they do not count as `is_damaged`.
+        """
+        for key in keys:
+            self.database.damage_row(key)
+            (self._readable_after_crash.add if until_crash else self._readable_after_crash.discard)(key)
+        # The start of a small store checks all rows, and so its replay would never meet a blank.
+        self.database.is_large = True
+
+    def has_blank(self, key: bytes) -> bool:
+        """Whether the key's row is unreadable, or is a blank that a checkpoint has stored."""
+        return key in self.database.unreadable or is_blank(self.database.records.get(key, b""))
+
+    def blank_keys(self) -> list[bytes]:
+        """Return all keys with such a row."""
+        return sorted(filter(self.has_blank, self.database.records))
+
+    def readings(self) -> list[dict[bytes, bytes]]:
+        """Return the rows that a start could read: all as they were written, and with blanks for the unreadable."""
+        database = self.database
+        blanks = dict.fromkeys(database.unreadable, encode_blank(database.ceiling or 0))
+        return [database.records, database.records | blanks] if blanks else [database.records]
+
     def take_image(self) -> Image:
         """Copy what is durable now, as a volume snapshot does."""
         user = self.database.user
@@ -147,6 +174,8 @@ class Drive:
     def crash(self) -> None:
         """End the current process's use of the database. Some of the oldest uncommitted rows survive."""
         self.database.crash(surviving=self.rng.choice((0, 0, 1, 2, 1000)))
+        self.database.unreadable -= self._readable_after_crash
+        self._readable_after_crash.clear()
 
     def discard_database(self) -> None:
         """Start over with an empty database."""

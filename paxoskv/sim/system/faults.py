@@ -423,4 +423,5 @@ def _is_coordinating(node: Node) -> bool:
 def can_spare_a_member(cluster: Cluster) -> bool:
     """Whether every replica set keeps a majority if any one member is lost permanently."""
     sizes = [len(nodes) for nodes in cluster.map.replica_sets()]
-    return cluster.has_formed() and not cluster.lost_members() and min(sizes) >= 3
+    has_blanks = any([server.drive.blank_keys() for server in cluster.surviving()])
+    return cluster.has_formed() and not cluster.lost_members() and not has_blanks and min(sizes) >= 3

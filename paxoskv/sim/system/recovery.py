@@ -15,8 +15,10 @@ from paxoskv.core import operations
 from paxoskv.core.cluster.handover import awaited_replicas
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError, Unavailable
+from paxoskv.server import checkpointer
 from paxoskv.server.lifecycle import node_files
 from paxoskv.sim.history.transaction import Action
+from paxoskv.sim.system.blanks import Blanks, report_unreadable_rows
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
@@ -36,6 +38,8 @@ from paxoskv.transactions.layer import TransactionLayer
 _SERVICE_S: Final = 30.0
 # A move waits 10 s for an unreachable node that gains slots, and a minute for a reachable one.
 _MOVE_S: Final = 90.0
+# The row of a record that has been dropped is deleted only by a periodic checkpoint (J1).
+_REPAIR_S: Final = checkpointer.INTERVAL_S + checkpointer.REST_S + _SERVICE_S
 _STUCK_MOVE_S: Final = 3.0
 _CALL_S: Final = 5.0
 _IDLE_POLL_S: Final = 0.01
@@ -103,6 +107,32 @@ class Recovery:
 
             await self._repeat(f"a write through node {member.id}", write, member.id)
         await self._repeat("reading all keys", self._read_all)
+
+    async def check_blanks(self, blanks: Blanks) -> None:
+        """Report the unreadable rows that nothing has read, and wait until all repairs are stored. Raises Stalled."""
+
+        def is_repaired() -> bool:
+            for server in self._cluster.surviving():
+                report_unreadable_rows(server)
+            return not blanks.remaining()
+
+        if not await self._world.wait_until(is_repaired, _REPAIR_S, poll_s=0.5):
+            raise Stalled(f"(H9) blanks remain after {_REPAIR_S:.0f} s: {blanks.remaining()}")
+        await self._repeat("reading all keys", self._read_all)
+
+    async def check_other_keys(self, lost: Sequence[bytes]) -> None:
+        """Read the keys that are not `lost`. Raises Stalled.
+
+        Nothing is required if a change of members waits for a lost key, or a transaction's outcome may be in one.
+        """
+        cluster, scenario = self._cluster, self._world.scenario
+
+        async def read_others(kv: Client) -> None:
+            for key in [key for key in self._world.history.keys if key not in lost]:
+                await self._execute(kv, operations.GET, key)
+
+        if not (cluster.map.move or cluster.lost_members() or scenario.has_transactions):
+            await self._repeat("reading the keys that are not lost", read_others)
 
     async def check_gateways(self, gateways: Sequence[GatewayServer]) -> None:
         """Check that each gateway serves a write, finishes its operations, and stops when asked. Raises Stalled."""

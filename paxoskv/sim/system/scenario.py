@@ -74,6 +74,8 @@ _LOG_BYTES_MIN: Final = 300
 _FAULT_S_MIN: Final = 0.02
 _LONG_RUN_S: Final = 10.0
 _THRASHING_SHARE: Final = 0.25
+_EXCESS_BLANKS_SHARE: Final = 0.15
+_BLANK_REPLICAS_MIN: Final = 3
 OPERATIONS: Final = 60
 TRANSACTION_OPERATIONS: Final = 12
 _TRANSACTION_DURATIONS_S: Final = (0.3, 0.5, 0.5, 1.0)
@@ -167,6 +169,10 @@ class Scenario:
     """Unless 0, each new map gives a node's cache either this size or `cache_bytes`."""
     old_journals: float = 0.0
     """The share of starts that take their journal for an earlier release's, and so begin with a checkpoint."""
+    blanks: int = 0
+    """Paxos: how often a few rows of some node become unreadable."""
+    excess_blanks: int = 0
+    """Whether a key may get too many blanks for a repair. Only the other keys must then be available."""
 
     @property
     def has_transactions(self) -> bool:
@@ -314,6 +320,23 @@ def add_spike(scenario: Scenario) -> Scenario:
     return replace(replace(scenario, **ROOMY), faults=faults, window_bytes=SPIKE_WINDOW_BYTES)
 
 
+def add_blanks(scenario: Scenario) -> Scenario:
+    """Make rows unreadable, if the cluster can repair them. Keys then never get fewer than three replicas."""
+    spare_nodes = scenario.nodes - _BLANK_REPLICAS_MIN
+    if scenario.mode != "paxos" or spare_nodes < 0 or 0 < scenario.replicas < _BLANK_REPLICAS_MIN:
+        return scenario
+    rng = random.Random(f"{scenario.seed} has blanks")
+    removals = [fault for fault in scenario.faults if fault.kind == "remove"][spare_nodes:]
+    return replace(
+        scenario,
+        faults=tuple([fault for fault in scenario.faults if fault.kind != "set-replicas" and fault not in removals]),
+        blanks=rng.choice((3, 10, 30)),
+        excess_blanks=int(rng.random() < _EXCESS_BLANKS_SHARE),
+        # Only a checkpoint makes rows.
+        journal_bytes=min(scenario.journal_bytes, 5000),
+    )
+
+
 def only_transactions(scenario: Scenario) -> Scenario:
     """Return a short run that has transactions and none of the other workloads."""
     rng = random.Random(f"{scenario.seed} only transactions")
@@ -353,6 +376,7 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
         journal_bytes=min(scenario.journal_bytes, 5000) if is_tiny else 1 << 25,
         other_cache_bytes=0,
         old_journals=0.0,
+        blanks=0,
         operations_max=65_536,
         capacity=Capacity(anti_entropy=False, tombstones=1) if trial == "distant-replica" else Capacity(),
         page_rows=64,

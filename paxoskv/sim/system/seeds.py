@@ -14,6 +14,7 @@ from paxoskv.sim.system.scenario import (
     OPERATIONS,
     TRIAL_NODES_MIN,
     Scenario,
+    add_blanks,
     add_gateways,
     add_pipeliners,
     add_spike,
@@ -28,7 +29,7 @@ from paxoskv.sim.system.simulation import simulate
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
     *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing", "gateways"),
-    *("other_cache_bytes", "old_journals", "pipeliners", "crowd"),
+    *("other_cache_bytes", "old_journals", "pipeliners", "crowd", "blanks", "excess_blanks"),
 )
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
@@ -38,6 +39,7 @@ _PIPELINERS_SHARE: Final = 0.15
 _CROWDS: Final = (0, 0, 0, 2, 5, 20)
 _SHORT_ACCEPTS_SHARE: Final = 0.3
 _SPIKES_SHARE: Final = 0.03
+_BLANKS_SHARE: Final = 0.3
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
 _LOAD_TRIALS_SHARE: Final = 0.01
@@ -64,7 +66,7 @@ class SystemSimulations:
     changes: tuple[str, ...] = ()
     replicas: int = 0
     transactions: bool | None = None
-    """True for short runs with only transactions. False for no transactions, trials, gateways or pipeliners."""
+    """True for short runs with only transactions. False for none, and no trials, gateways, pipeliners or blanks."""
 
     def configuration(self, seed: int) -> Scenario:
         """Return the scenario of a seed. Raises ValueError if the overrides are invalid for it."""
@@ -90,6 +92,8 @@ class SystemSimulations:
         may_spike = is_ordinary and scenario.nodes >= TRIAL_NODES_MIN
         if may_spike and random.Random(f"{seed} has a spike").random() < _SPIKES_SHARE:
             scenario = add_spike(scenario)
+        elif is_ordinary and random.Random(f"{seed} is blank").random() < _BLANKS_SHARE:
+            scenario = add_blanks(scenario)
         if is_ordinary and random.Random(f"{seed} has short accepts").random() < _SHORT_ACCEPTS_SHARE:
             # The workloads' values are far below the usual size limit.
             scenario = replace(scenario, capacity=replace(scenario.capacity, short_accept_bytes=1))
@@ -124,5 +128,8 @@ def change(scenario: Scenario, changes: Sequence[str]) -> Scenario:
             if scenario.trial:
                 continue  # A trial has no Redis clients.
             scenario = add_gateways(scenario) if name == "gateways" else add_pipeliners(scenario)
+        elif name == "blanks" and value and not scenario.blanks:
+            if scenario.trial or not (scenario := add_blanks(scenario)).blanks:
+                continue
         scenario = only_trial(scenario, value) if name == "trial" else replace(scenario, **{name: value})
     return scenario

@@ -12,6 +12,7 @@ from paxoskv.client.client import Client
 from paxoskv.core.rare_branches import branch_counts
 from paxoskv.sim.engine.run import Report
 from paxoskv.sim.system import redis_client
+from paxoskv.sim.system.blanks import Blanks
 from paxoskv.sim.system.branches import RARE_BRANCHES
 from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
@@ -58,6 +59,7 @@ class _Simulation:
         self._gateways = [GatewayServer(self._cluster) for _ in range(world.scenario.gateways)]
         self._nemesis = Nemesis(self._cluster, self._gateways)
         self._operator = Operator(self._cluster)
+        self._blanks = Blanks(self._cluster)
         self._lockers = Lockers(world)
         self._quitters: dict[Quitter, ProcessLoop] = {}
         self._leases = Leases(world, self._cluster.first_endpoints)
@@ -102,6 +104,8 @@ class _Simulation:
         world.faults_end_at = world.scheduler.now + world.scenario.duration_s
         self._start_clients(rng)
         faults = [asyncio.create_task(self._inject(fault)) for fault in world.scenario.faults]
+        if world.scenario.blanks:
+            faults.append(asyncio.create_task(self._damage_rows()))
         await asyncio.sleep(world.scenario.duration_s)
         world.is_calm = True
         world.log("director", "ends all faults")
@@ -129,10 +133,29 @@ class _Simulation:
         except Exception as error:
             self._world.fail_with("director", error)
 
+    async def _damage_rows(self) -> None:
+        try:
+            await self._blanks.damage_rows()
+        except Exception as error:
+            self._world.fail_with("director", error)
+
     async def _check_recovery(self) -> None:
         world, recovery = self._world, Recovery(self._cluster, self._operator)
         if not await world.wait_until(lambda: not any([loop.is_alive for loop in self._writers]), _CLIENTS_END_S_MAX):
             raise Stalled("a client's call has outlasted its timeout")
+        if not (world.scenario.excess_blanks and self._blanks.lost_keys()):
+            try:
+                await self._check_all_service(recovery)
+                return
+            except Stalled:
+                # A move that began after the damage may have left a key with too few intact replicas.
+                if not self._blanks.lost_keys():
+                    raise
+        world.marks["service of blank keys not checked"] += 1
+        await recovery.check_other_keys(self._blanks.lost_keys())
+
+    async def _check_all_service(self, recovery: Recovery) -> None:
+        world = self._world
         await recovery.repair_membership()
         await recovery.check_service()
         if world.scenario.trial:
@@ -155,6 +178,8 @@ class _Simulation:
                 await recovery.check_quitter(quitter)
         if world.marks[f"fault {SPIKE}"]:
             await recovery.check_spikes(self._nemesis.spikes)
+        if world.scenario.blanks:
+            await recovery.check_blanks(self._blanks)
 
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario

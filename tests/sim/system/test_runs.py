@@ -14,6 +14,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.engine import run
 from paxoskv.sim.system.branches import (
+    BLANK_BRANCHES,
     CACHE_BRANCHES,
     GATEWAY_BRANCHES,
     PIPELINE_BRANCHES,
@@ -101,7 +102,7 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
     else:
         simulations = SystemSimulations(mode, transactions=False)
         unreached = set(RARE_BRANCHES[mode]).difference(
-            GATEWAY_BRANCHES, PIPELINE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
+            BLANK_BRANCHES, GATEWAY_BRANCHES, PIPELINE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
         )
         unreached -= {"fault spike", "spike refused"}  # Only default seeds have spikes. See test_overload.py.
     for report in map(simulations.simulate, [*FIRST_SEEDS.get((mode, flag), ()), *range(SEEDS_MAX)]):
