@@ -321,9 +321,9 @@ def add_spike(scenario: Scenario) -> Scenario:
 
 
 def add_blanks(scenario: Scenario) -> Scenario:
-    """Make rows unreadable, if the cluster can repair them. Keys then never get fewer than three replicas."""
+    """Make rows unreadable, unless the run is a trial or cannot repair them. Its commands then keep three replicas."""
     spare_nodes = scenario.nodes - _BLANK_REPLICAS_MIN
-    if scenario.mode != "paxos" or spare_nodes < 0 or 0 < scenario.replicas < _BLANK_REPLICAS_MIN:
+    if scenario.mode != "paxos" or scenario.trial or spare_nodes < 0 or 0 < scenario.replicas < _BLANK_REPLICAS_MIN:
         return scenario
     rng = random.Random(f"{scenario.seed} has blanks")
     removals = [fault for fault in scenario.faults if fault.kind == "remove"][spare_nodes:]

@@ -129,7 +129,8 @@ def change(scenario: Scenario, changes: Sequence[str]) -> Scenario:
                 continue  # A trial has no Redis clients.
             scenario = add_gateways(scenario) if name == "gateways" else add_pipeliners(scenario)
         elif name == "blanks" and value and not scenario.blanks:
-            if scenario.trial or not (scenario := add_blanks(scenario)).blanks:
+            scenario = add_blanks(scenario)
+            if not scenario.blanks:
                 continue
         scenario = only_trial(scenario, value) if name == "trial" else replace(scenario, **{name: value})
     return scenario
