@@ -38,7 +38,7 @@ from harness.raft_mutants import RAFT
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.configuration import Configuration, add_moves, add_retries, add_take_overs, draw
 
-from . import transaction_mutants
+from . import blank_mutants, transaction_mutants
 
 # By mode and mutant: a seed (default 0), or separate seeds for the configuration and the schedule.
 SEEDS = Path(__file__).with_name("mutant_seeds.json")
@@ -134,6 +134,12 @@ def test_the_simulator_catches_an_owner_that_trusts_its_damaged_disk() -> None:
     assert run.simulate(failing).failure is None, "the run also fails without the mutant"
     with planted(OWNS_RELOADED_RECORD):
         assert run.simulate(replace(failing, damage=0.0)).failure is None, "the run also fails without damage"
+
+
+@pytest.mark.parametrize("mutant", blank_mutants.MUTANTS, ids=str)
+def test_the_simulator_catches_each_mutant_that_needs_blanks(mutant: Mutant) -> None:
+    failing = _find(mutant, "paxos", lambda seed: blank_mutants.configure(mutant, seed), ("exception",))
+    assert run.simulate(failing).failure is None, "the run also fails without the mutant"
 
 
 def _candidates(drawn: int, schedule: int, count: int):

@@ -5,6 +5,7 @@ import pytest
 from harness.moves import KEY, MovingCluster
 from harness.mutants import Mutant, planted
 
+from paxoskv.core.blanks import encode_blank, promise_of
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, OK, Operation
 from paxoskv.paxos.ballot import make_ballot
@@ -76,6 +77,26 @@ def test_a_disk_that_differs_from_the_node_is_reported_unless_its_row_is_damaged
     with pytest.raises(AssertionError, match=words):
         check(cluster)
     check(cluster, damaged={KEY})
+
+
+@pytest.mark.parametrize("has_entries", [False, True])
+def test_a_blank_must_cover_the_votes_of_its_row_and_of_the_journal(has_entries):
+    cluster = with_short_votes()
+    for ballot in (50, 99):
+        cluster.engine(3).receive(2, [Proposals(0, (KEY,), (make_ballot(ballot, 2),), (0,), (), (), ())], cluster.now)
+        cluster.end_iteration(3)
+        cluster.commit(3)
+    if not has_entries:
+        cluster.checkpoint(3)
+    disk = cluster.nodes[3].disk
+    disk.records[KEY] = encode_blank(promise_of(disk.records[KEY]))
+    check(cluster)
+    if has_entries:
+        disk.rows.pop()
+    else:
+        disk.records[KEY] = encode_blank(make_ballot(50, 2))
+    with pytest.raises(AssertionError, match=r"\(H8\).* below its promise"):
+        check(cluster)
 
 
 def test_a_checkpoint_may_be_ahead_of_the_journal():

@@ -205,7 +205,7 @@ class Simulations:
             drawn = replace(drawn, short_accepts=True)
         if self.transactions is None and suits_damage(drawn) and drawn.new_rng("is damaged").random() < _DAMAGE_SHARE:
             drawn = replace(drawn, damage=_DAMAGE)
-        if self.transactions is None and suits_blanks(drawn) and drawn.new_rng("is blank").random() < _BLANKS_SHARE:
+        if self.transactions is None and suits_blanks(drawn) and drawn.new_rng("blanking").random() < _BLANKS_SHARE:
             drawn = add_blanks(drawn)
         return change(drawn, self.changes)
 
