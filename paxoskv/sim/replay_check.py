@@ -96,8 +96,9 @@ class ReplayCheck:
         """
         request = entry.request
         for key, version, base in zip(request.accept_keys, request.accept_versions, entry.bases, strict=True):
-            found = self._record(self._recovered, key).accepted
-            if base and found != base and key not in self._damaged and not is_bound(found):
+            record = self._record(self._recovered, key)
+            found = record.accepted
+            if base and found != base and key not in self._damaged and not record.is_blank:
                 assert found >= version or self._deleted_at.get(key, -1) > position, (
                     f"(U3) {self._crash} skip its vote {show_version(version)} on {key!r} at {show_version(found)}"
                 )

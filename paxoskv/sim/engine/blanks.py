@@ -34,6 +34,8 @@ class Blanks:
         self._members = members
         self._configuration = configuration
         self._rng = configuration.new_rng("blanks")
+        self._proposed: list[ClusterMap] = []
+        """The maps that operators have asked for. Those of a later epoch than the newest map may still be chosen."""
 
     def on_operation(self) -> None:
         """Perhaps damage a few adjacent rows, on one node or on two."""
@@ -57,9 +59,12 @@ class Blanks:
                 replica.disk.make_readable(key)
                 self.marks["rows readable again"] += 1
 
-    def allows_map(self, successor: ClusterMap) -> bool:
-        """Whether a move to this map would keep the run's limit on blanks."""
-        return not self.is_enabled or self._configuration.excess_blanks or not self.lost_keys(successor)
+    def admit_map(self, successor: ClusterMap) -> bool:
+        """Return whether a move to this map would keep the run's limit on blanks. If so, further damage spares it."""
+        if not self._configuration.excess_blanks and self.lost_keys(successor):
+            return False
+        self._proposed.append(successor)
+        return True
 
     def lost_keys(self, cluster_map: ClusterMap) -> list[bytes]:
         """Return the keys that have too many blanks for a repair."""
@@ -75,7 +80,9 @@ class Blanks:
         if any([key in each.disk.damaged for each in self._members.everybody.values()]):
             return False  # A stale row is a single fault only if the other replicas have the key's vote.
         blank_nodes = [replica.number, *self._blank_nodes(key)]
-        return self._configuration.excess_blanks or is_repairable(self._members.cluster_map, key, blank_nodes)
+        newest = self._members.cluster_map
+        maps = [newest, *[each for each in self._proposed if each.epoch > newest.epoch]]
+        return self._configuration.excess_blanks or all([is_repairable(each, key, blank_nodes) for each in maps])
 
     def _damage(self, replica: Replica, page: list[bytes]) -> None:
         keys = [key for key in page if self._may_damage(replica, key)]

@@ -65,6 +65,7 @@ class Liveness:
                 # A move that was requested before the last rows were damaged may have begun only now.
                 if not (lost := blanks.lost_keys(self._members.cluster_map)):
                     raise
+        assert self._configuration.excess_blanks, f"the keys {lost} have more blanks than this run allows"
         blanks.marks["keys lost to blanks"] += len(lost)
         self._probe_others(lost, moves, watchers)
 

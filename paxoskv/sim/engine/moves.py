@@ -28,8 +28,8 @@ class Moves:
     def __init__(self, timeline: Timeline, members: Members, configuration: Configuration) -> None:
         self.marks = {"moves begun": 0, "moves finished": 0, "moves aborted": 0, "lost joiners removed": 0}
         self.enabled = True
-        self.allows_map: Callable[[ClusterMap], bool] = lambda successor: True
-        """Whether the operators may begin a move with this map."""
+        self.admit_map: Callable[[ClusterMap], bool] = lambda successor: True
+        """Called with the map of a move that is about to be proposed. Returns whether it may be."""
         self._timeline = timeline
         self._members = members
         self._changes_replicas = configuration.mode == "paxos"
@@ -53,7 +53,7 @@ class Moves:
             self._timeline.after(_POLL_S, self._attempt, node, aborts, attempts - 1)
         elif current.move is not None:
             replica.propose_map(current.abort_move())
-        elif self.allows_map(successor := self._draw_change(current)):
+        elif self.admit_map(successor := self._draw_change(current)):
             replica.propose_map(successor)
         else:
             self._timeline.after(_POLL_S, self._attempt, node, aborts, attempts - 1)

@@ -91,7 +91,7 @@ class Simulation:
         self._injector = Injector(timeline, members, configuration, mode, self._network, self._moves, trace)
         self._damage = Damage(members, configuration, mode)
         self._blanks = Blanks(timeline, members, configuration)
-        self._moves.allows_map = self._blanks.allows_map
+        self._moves.admit_map = self._blanks.admit_map
         self._carrier = carrier = CallCarrier(timeline, members, configuration, trace)
         transactions = TransactionWorkload(configuration, workload)
         self._clients = Clients(timeline, members, configuration, carrier, workload, transactions, self._on_operation)

@@ -236,6 +236,10 @@ class SimulatedDirectory(DataDirectory):
         database = self._drive.database
         return None if database.bad_journal_row > database.trimmed else database.trimmed + len(database.journal)
 
+    def count_writes(self, storage: Storage | None) -> int | None:
+        """Return None: a simulated database has no pages, and so is never rebuilt."""
+        return None
+
     def has_changed_since_mark(self) -> bool:
         return self._drive.has_changed_since_mark
 
