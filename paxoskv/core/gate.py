@@ -125,15 +125,21 @@ _EXEMPT_BYTES_MAX: Final = 2048
 """A larger write is no renewal of a lock, even if it has that form. It must not take a renewal's place."""
 _EXEMPT_MIN: Final = 32
 """A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
+_RENEWALS_MIN: Final = 128
+"""It replaces _EXEMPT_MIN for a request without a value, which is cheap. A lease renews or deletes this many keys at
+once, and large values can make the window far smaller."""
 
 
 class _Waiting:
     """A request in a queue."""
 
-    def __init__(self, operation: Operation, size: int, since: float) -> None:
+    def __init__(self, operation: Operation, size: int, since: float, is_in_next_round: bool) -> None:
         self.operation = operation
         self.size = size
         self.since = since
+        self.is_in_next_round = is_in_next_round
+        """Whether its turn comes within one window. It is not shed, because it waits for a batch of results and not for
+        a backlog. That can take longer than shedding allows, and would cost a quiet connection its requests (Y4)."""
 
 
 class _Queue:
@@ -212,6 +218,9 @@ class _Limit:
         self.round_began_at = now
         self.is_shedding = False
         self.sheds_until = now
+        self.has_drained = False
+        """Whether nothing has waited for an interval since the lane was last found overloaded. A refusal then does not
+        prolong the shedding. Otherwise the shedding would refuse a part of each burst, and so keep itself going."""
         self.growing_s = 0.0
         self.interval_began_at = now
         self.interval_window = self.window
@@ -229,11 +238,16 @@ class _Limit:
         share = 0.0 if self.served_at == -_NEVER else _PROBE_SHARE if self.probe_rounds else 1.0
         return len(self.in_flight) < max(share * self.window, _WINDOW_MIN)
 
+    def may_exempt(self, size: int, earlier: int) -> bool:
+        """Whether a request may start outside the window, behind the `earlier` ones that wait for its key."""
+        least = _EXEMPT_MIN if size or earlier else _RENEWALS_MIN
+        return len(self.exempt) + earlier < max(self.window, least)
+
     def may_start(self, waiting: _Waiting, now: float) -> bool:
         """Whether a request has not waited for too long."""
         timeout_s = waiting.operation.deadline - waiting.since
         patience_s = _SHEDDING_SHARE * timeout_s
-        if not self.is_shedding:
+        if waiting.is_in_next_round or not self.is_shedding:
             spare_s = max(_SPARE_SHARE * timeout_s, 2 * self.lane.target_s(timeout_s))
             patience_s = max(patience_s, timeout_s - spare_s)
         return not now - waiting.since > patience_s
@@ -288,8 +302,8 @@ class _Limit:
             step_s = min(elapsed_s, _GROWING_S / 2) * (1 if is_growing or is_too_long else -1)
             self.growing_s = min(max(self.growing_s + step_s, 0.0), _GROWING_S)
             is_overloaded = self.growing_s == _GROWING_S and (self.refused > 0 or waiting > per_s * _QUEUE_S)
-            if is_overloaded or (self.is_shedding and self.refused):
-                self.is_shedding, self.sheds_until = True, now + _SHEDDING_S
+            if is_overloaded or (self.is_shedding and self.refused and not self.has_drained):
+                self.is_shedding, self.sheds_until, self.has_drained = True, now + _SHEDDING_S, False
         self.interval_began_at, self.interval_window = now, self.window
         self.arrived = self.served = self.refused = 0
 
@@ -374,6 +388,8 @@ class Gate:
                 limit.begin_probe(now)
             if now > limit.moved_at + _STUCK_S + limit.lane.target_s(_NEVER):
                 limit.in_flight, limit.moved_at = set(), now
+            if now > limit.waited_at + _INTERVAL_S:
+                limit.has_drained = True
             limit.end_interval(now)
             self._take_turns(limit, now)
             if limit.queues:
@@ -471,8 +487,9 @@ class Gate:
             return
         limit.arrived += 1
         queue = limit.queues.get(connection)
-        if is_exempt and size <= _EXEMPT_BYTES_MAX and len(limit.exempt) < max(limit.window, _EXEMPT_MIN):
-            if queue is not None and operation.key in queue.keys:
+        earlier = queue.keys.get(operation.key, 0) if queue is not None else 0
+        if is_exempt and size <= _EXEMPT_BYTES_MAX and limit.may_exempt(size, earlier):
+            if earlier:
                 self._start_earlier(limit, connection, operation.key, now)
             limit.exempt.add(operation)
             self._start(operation, now)
@@ -488,7 +505,8 @@ class Gate:
                 queue.deadline = operation.deadline
             elif operation.deadline < queue.deadline - TICK_S:
                 queue.is_ordered = False
-            queue.requests.append(_Waiting(operation, size, now))
+            is_in_next_round = (len(queue.requests) + 1) * len(limit.queues) <= limit.window
+            queue.requests.append(_Waiting(operation, size, now, is_in_next_round))
             queue.keys[operation.key] = queue.keys.get(operation.key, 0) + 1
             self.waiting += 1
             self._waiting_bytes += size
@@ -498,9 +516,16 @@ class Gate:
         return self.waiting >= self._capacity.operations or self._waiting_bytes >= self._capacity.operation_bytes
 
     def _start_earlier(self, limit: _Limit, connection: object, key: bytes, now: float) -> None:
-        """Start a connection's waiting requests on a key, which an exempt one must not overtake (Y2)."""
+        """Start a connection's waiting requests on a key, which an exempt one must not overtake (Y2).
+
+        They count as exempt too. In the window, they would take the turns of other connections (Y4).
+        """
         queue = limit.queues[connection]
-        self._end_waits(limit, queue, [each for each in queue.requests if each.operation.key == key], now)
+        earlier = [each for each in queue.requests if each.operation.key == key]
+        self._end_waits(limit, queue, earlier, now)
+        started = limit.in_flight.intersection([each.operation for each in earlier])
+        limit.in_flight -= started
+        limit.exempt |= started
         if not queue.requests:
             del limit.queues[connection]
 

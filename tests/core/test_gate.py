@@ -7,6 +7,7 @@ import pytest
 from harness.rules import Rules
 
 from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.errors import Unavailable
 from paxoskv.core.gate import Gate
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import EXPIRE, GET, OK, PUT, Operation
@@ -21,7 +22,7 @@ def map_of(count):
     return ClusterMap.initial([Member(node) for node in range(1, count + 1)], 3)
 
 
-@rules.catches("Y2", "an exempt write overtakes", "core.gate:Gate._enter", "operation.key in queue.keys", "False", 0)
+@rules.catches("Y2", "an exempt write overtakes", "core.gate:Gate._enter", "if earlier:", "if False:", 0)
 @pytest.mark.parametrize("seed", range(3))
 def test_each_request_starts_or_is_refused_once_and_the_writes_of_a_key_keep_their_order(seed):
     rng, gate = random.Random(seed), Gate(Capacity(), map_of(3))
@@ -65,6 +66,31 @@ def test_a_new_map_starts_the_requests_of_a_lane_that_has_had_no_result():
     assert (waiting := gate.waiting)
     gate.use_map(map_of(6), 6.0)
     assert (len(gate.take_started()), gate.waiting) == (waiting, 0)
+
+
+@rules.catches("Y4", "earlier writes are free", "core.gate:_Limit.may_exempt", "exempt) + earlier", "exempt)")
+def test_a_renewal_does_not_start_a_long_backlog_on_its_key():
+    gate = Gate(Capacity(), map_of(3))
+    for number in range(300):
+        gate.admit([Operation(PUT, b"k", deadline=60)], "connection", number / 100)
+    gate.take_started()
+    assert (waiting := gate.waiting) > 200
+    gate.admit([Operation(EXPIRE, b"k", deadline=60)], "connection", 3.0)
+    assert (gate.take_started(), gate.waiting) == ([], waiting + 1)
+
+
+@rules.catches("Y4", "earlier writes fill the window", "core.gate:Gate._start_earlier", "-= started", "-= set()")
+def test_the_writes_that_a_renewal_starts_leave_the_window_to_other_connections():
+    gate, running = Gate(Capacity(), map_of(3)), []
+    for number in range(80):
+        gate.admit([Operation(PUT, b"k", deadline=60)], "greedy", number / 100)
+        running += gate.take_started()
+    gate.admit([Operation(EXPIRE, b"k", deadline=60)], "greedy", 0.8)
+    assert len(gate.take_started()) > 16
+    gate.admit([quiet := Operation(PUT, b"other", deadline=60)], "quiet", 0.8)
+    gate.record_results([(running[0], Result(Unavailable.status, b"", 0))], 0.8)
+    gate.advance(0.8, 800)
+    assert gate.take_started() == [quiet]
 
 
 test_mutant = rules.mutant_test()

@@ -11,9 +11,12 @@ import pytest
 from harness.rules import Rules
 
 from paxoskv.client.nodes.throttle import Throttle
+from paxoskv.client.transactions.execution import begin_hold, execute
 from paxoskv.core.address import Address
 from paxoskv.core.errors import OutcomeUnknown, Overloaded
 from paxoskv.core.gate import REFUSED, Gate
+from paxoskv.core.operations import PUT
+from paxoskv.core.transaction import Action
 from paxoskv.server.monitoring.survey import assess
 from paxoskv.sim.system.disk import DeviceDelay
 from paxoskv.sim.system.scenario import ROOMY, SPIKE, SPIKE_WINDOW_BYTES, add_spike, draw
@@ -23,6 +26,7 @@ from sim.system import scripted
 from sim.system.faults import seen_by
 from sim.system.gateways import Redis, blocked, codes, http, reset_connections, start_gateway
 from sim.system.test_http_ids import api_address, enable_api
+from sim.system.test_throttling import first_choice, write_for
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 FRONT_ENDS = pytest.mark.parametrize("front_end", ["node", "gateway"])
@@ -156,6 +160,51 @@ def test_the_client_that_causes_a_spike_keeps_and_releases_its_locks_and_leases_
     run(script, mode, on_call=calls.append)
 
 
+@rules.catches("Y3", "few renewals are exempt", "core.gate:_Limit.may_exempt", "_RENEWALS_MIN", "32", "raft")
+@MODES
+def test_the_client_that_causes_a_spike_renews_a_lease_of_many_keys_without_a_refusal(mode):
+    calls = []
+
+    async def script(stage, kv):
+        async with kv.lease(ttl=3) as lease:
+            for number in range(120):
+                await lease.put(f"held/{number}", "v")
+            calls.clear()
+            async with spike(stage, kv, 4):
+                pass
+        own = [call for call in calls if (call.key or b"").startswith(b"held/")]
+        assert len(own) > 4 * 120
+        assert not [call for call in own if call.error]
+
+    run(script, mode, on_call=calls.append)
+
+
+@rules.catches("Y3", "a commit waits", "server.clients.admission:Admission.begin", "ends_hold or ", "", "raft")
+@MODES
+def test_a_transaction_that_holds_keys_commits_during_its_clients_spike_of_transactions(mode):
+    async def script(stage, kv):
+        numbers, commits = itertools.count(), []
+
+        def write():
+            return execute(client, [Action(PUT, b"key/%d" % next(numbers), VALUE.encode())], {}, 5)
+
+        async with stage.through(1) as client:
+            keys = [b"held/%d" % number for number in range(5)]
+            holds = [(await begin_hold(client, [key], [key], [], 5, False, 5000))[0] for key in keys]
+            with limited_capacity(stage.cluster):
+                calls = asyncio.create_task(offer(stage.world, 3 * CAPACITY_PER_S, 4, write))
+                await stage.until(lambda: refusals(stage))
+                for key, hold in zip(keys, holds, strict=True):
+                    commit = execute(client, [Action(PUT, key, b"v")], {}, 5, hold=hold)
+                    commits.append(asyncio.gather(commit, return_exceptions=True))
+                    await asyncio.sleep(0.1)
+                assert not [each for [each] in await asyncio.gather(*commits) if isinstance(each, Exception)]
+                await calls
+        assert [await stage.read(key) for key in keys] == [b"v"] * len(keys)
+
+    run(script, mode)
+
+
 @MODES
 def test_a_watch_stays_current_while_its_node_refuses_every_request_of_a_client(mode):
     async def script(stage, kv):
@@ -223,6 +272,77 @@ def test_a_refused_call_tries_the_other_nodes_and_fails_long_before_its_timeout(
     run(script)
 
 
+@rules.catches("load", "the limit stays", "client.nodes.throttle:Throttle.holds_back", " * 0.5**doublings", "")
+def test_a_clients_reads_do_not_keep_its_writes_throttled_after_the_last_refusal():
+    async def script(stage, kv):
+        await kv.put("k", "v")
+        async with stage.through(1) as client:
+            with refusing(stage, 1), pytest.raises(Overloaded):
+                await client.put("k", "v")
+            recovers_at = stage.now + 5
+
+            async def read():
+                while stage.now < recovers_at + 1:
+                    await client.get("k")
+
+            writes = offer(stage.world, 20, 6, writer(client, size=8))
+            calls, *_ = await asyncio.gather(writes, *[read() for _ in range(40)])
+        assert isinstance(calls[0].error, Overloaded)
+        assert not [call for call in calls if call.error and call.began_at > recovers_at]
+
+    run(script, limits={"latency_s": 0.02})
+
+
+@rules.catches(
+    "load",
+    "relapses outlast an overload",
+    "client.requests.retry:RetryingRequest._share_throttle",
+    "probation.forget_relapses()",
+    "pass",
+)
+def test_after_a_refusal_calls_soon_return_to_a_node_that_has_often_seemed_slow():
+    async def script(stage, kv):
+        await write_for(stage, [kv], 0.5)
+        for _ in range(5):  # The fifth probation lasts for 4 s.
+            while first_choice(kv) != 1:
+                await write_for(stage, [kv], 0.1, rate=50)
+            with stage.paused(1):
+                await write_for(stage, [kv], 0.1)
+        assert first_choice(kv) == 2
+        with refusing(stage, 1, 2, 3), pytest.raises(Overloaded):
+            await kv.put("k", "v")
+        await write_for(stage, [kv], 1.5, rate=50)
+        assert first_choice(kv) == 1
+
+    run(script)
+
+
+@rules.catches(
+    "load", "bursts prolong the shedding", "core.gate:_Limit.end_interval", " and not self.has_drained", "", "raft"
+)
+@MODES
+def test_bursts_below_the_capacity_do_not_keep_a_node_shedding_after_a_spike(mode):
+    async def script(stage, kv):
+        async with stage.through(1) as client:
+            with limited_capacity(stage.cluster):
+                write = writer(client)
+                capacity = await measure_capacity(stage, write)
+
+                def burst():
+                    return asyncio.gather(*[write() for _ in range(round(capacity))])
+
+                ends_at = stage.now + 3
+                spiking, steady, bursts = await asyncio.gather(
+                    offer(stage.world, 3 * capacity, 3, write),
+                    offer(stage.world, capacity / 5, 14, write),
+                    offer(stage.world, 0.5, 14, burst),
+                )
+        assert any([isinstance(call.error, Overloaded) for call in spiking])
+        assert not [call for call in steady + bursts if call.error and call.began_at > ends_at + 6]
+
+    run(script, mode)
+
+
 @rules.catches(
     "Y4",
     "one queue for all",
@@ -239,6 +359,38 @@ def test_a_greedy_client_does_not_starve_a_quiet_one(mode):
             calls = await offer(stage.world, 10, 3, writer(quiet))
         assert not [call.error for call in calls if call.error]
         assert durations_s(calls)[len(calls) // 2] < 0.6
+
+    run(script, mode)
+
+
+@rules.catches("Y4", "the next round is shed", "core.gate:_Limit.may_start", "waiting.is_in_next_round or ", "", "raft")
+@MODES
+def test_a_quiet_client_with_a_short_timeout_is_not_shed_between_batches_of_results(mode):
+    async def script(stage, kv):
+        await kv.put("k", "v")
+        async with stage.connect(timeout=2) as quiet, spike(stage, unthrottled(kv), 3):
+            calls = await offer(stage.world, 10, 3, writer(quiet))
+        assert not [call.error for call in calls if call.error]
+
+    run(script, mode)
+
+
+@MODES
+def test_a_spike_of_writes_in_the_form_of_renewals_does_not_starve_a_quiet_client(mode):
+    async def script(stage, kv):
+        value = bytes(1000)
+        keys = [b"cached/%d" % number for number in range(1000)]
+        await kv.put_many(dict.fromkeys(keys, value))
+        order = itertools.cycle(keys)
+        async with stage.connect() as quiet:
+            with limited_capacity(stage.cluster, 200, len(value)):
+                calls = asyncio.create_task(
+                    offer(stage.world, 500, 6, lambda: kv.cas(next(order), value, value, ttl=99))
+                )
+                await asyncio.sleep(3)
+                own = await offer(stage.world, 20, 3, writer(quiet, size=8))
+                assert any([isinstance(call.error, Overloaded) for call in await calls])
+        assert not [call.error for call in own if call.error]
 
     run(script, mode)
 
