@@ -16,7 +16,9 @@ from paxoskv.paxos.messages import (
     Accepted,
     Fetch,
     Fetches,
+    FindOwners,
     GcRequest,
+    Owners,
     Promised,
     Proposals,
     Registers,
@@ -59,6 +61,23 @@ def damage_majority(cluster):
         damage(cluster, node)
     for node in (1, 2):
         cluster.engine(node).rewrite_rows([KEY], cluster.now)
+
+
+def restart_with_blanks(cluster, node, keys):
+    cluster.checkpoint(node)
+    cluster.crash(node)
+    damage_row(cluster, node, keys[0])
+    rows = cluster.nodes[node].disk.records
+    rows.update(dict.fromkeys(keys, rows[keys[0]]))
+    cluster.restart(node)
+
+
+def evict_all(cluster, node):
+    records = cluster.engine(node).records
+    limit, records.cache_bytes = records.cache_bytes, 1
+    for _ in range(20):
+        records.evict()
+    records.cache_bytes = limit
 
 
 def stop_repairs(cluster, *nodes):
@@ -148,7 +167,6 @@ def test_a_repair_that_a_running_checkpoint_writes_is_finished_by_the_next():
     assert not cluster.engine(1).is_lagging
 
 
-@catches("H10", "a cached record is not written", REPAIR + "_save", "self._records.mark_dirty(record)", "pass")
 def test_a_damaged_row_whose_record_is_cached_is_written_again_without_any_message():
     cluster = MovingCluster()
     cluster.put(ABC, b"value")
@@ -214,11 +232,7 @@ def test_keys_that_stay_blank_do_not_hold_up_a_new_one():
     for key in (KEY, *lasting):
         cluster.put(ABC, b"value", key)
     for node in (1, 2):
-        cluster.checkpoint(node)
-        cluster.crash(node)
-        for key in lasting:
-            damage_row(cluster, node, key)
-        cluster.restart(node)
+        restart_with_blanks(cluster, node, lasting)
     cluster.engine(1).rewrite_rows(lasting, cluster.now)
     cluster.run_among(seconds=20)
     damage_row(cluster, 1)
@@ -253,6 +267,92 @@ def test_a_key_that_the_others_have_collected_stays_absent():
     cluster.run_among(seconds=0.5)
     assert cluster.engine(1).blank_keys() == []
     assert cluster.get(ABC, key) is None
+
+
+@catches("H10", "a cached record is not written", REPAIR + "rewrite", "self._records.mark_dirty(record)", "pass")
+def test_a_cached_record_is_kept_for_its_damaged_row_while_blanks_take_all_places():
+    cluster = MovingCluster()
+    lasting = [b"lasting-%d" % number for number in range(64)]
+    for key in (KEY, *lasting):
+        cluster.put(ABC, b"value", key)
+    for node in (1, 2):
+        restart_with_blanks(cluster, node, lasting)
+    assert cluster.get(ABC) == b"value"
+    cluster.engine(1).rewrite_rows(lasting, cluster.now)
+    cluster.run_among(seconds=0.1)
+    assert KEY in cluster.engine(1).records.resident
+    damage_row(cluster, 1)
+    cluster.engine(1).rewrite_rows([KEY], cluster.now)
+    cluster.run_among(seconds=0.5)
+    evict_all(cluster, 1)
+    cluster.checkpoint(1)
+    assert not is_blank(cluster.nodes[1].disk.records[KEY])
+
+
+def test_a_new_blank_does_not_wait_for_all_lasting_ones_after_a_reconnect():
+    cluster = MovingCluster()
+    lasting = [b"lasting-%d" % number for number in range(100)]
+    cluster.put(ABC, b"value")
+    for node in (1, 2):
+        restart_with_blanks(cluster, node, lasting)
+    cluster.engine(1).rewrite_rows(lasting, cluster.now)
+    cluster.run_among(seconds=30)
+    cluster.cut(1, 3)
+    cluster.connect(1, 3)
+    cluster.run_among(seconds=0.02)
+    damage_row(cluster, 1)
+    cluster.engine(1).rewrite_rows([KEY], cluster.now)
+    began = cluster.now
+    cluster.run_among(seconds=30, until=lambda: cluster.engine(1).blank_repair.repaired)
+    assert cluster.now - began < 1
+
+
+def test_blanks_cost_nothing_while_no_quorum_is_up():
+    cluster = MovingCluster(cache_bytes=25_000)
+    keys = [b"key-%d" % number for number in range(200)]
+    cluster.put(ABC, b"value")
+    cluster.crash(3)
+    restart_with_blanks(cluster, 1, keys)
+    engine = cluster.engine(1)
+    engine.rewrite_rows(keys, cluster.now)
+    counts = {"ticks": 0, "checkpoints": 0, "loads": 0}
+
+    def run(seconds):
+        end, loads = cluster.now + seconds, engine.records.loads
+        counts.update(ticks=0, checkpoints=0)
+        while (due := engine.deadline()) is not None and due < end:
+            cluster.tick(max(due - cluster.now, 0) + 1e-6, 1)
+            counts["ticks"] += 1
+            cluster.load(1)
+            if engine.wants_checkpoint:
+                cluster.checkpoint(1)
+                counts["checkpoints"] += 1
+        counts["loads"] = engine.records.loads - loads
+
+    run(60)
+    run(60)
+    assert counts == {"ticks": 0, "checkpoints": 0, "loads": 0}
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_the_promises_for_large_values_stay_within_the_budget(is_damaged):
+    cluster = MovingCluster()
+    keys = [b"key-%d" % number for number in range(64)]
+    for key in keys:
+        cluster.put((2, 1, 3), bytes(1 << 20), key)
+    engine = cluster.engine(1)
+    if is_damaged:
+        restart_with_blanks(cluster, 1, keys)
+        engine = cluster.engine(1)
+        engine.rewrite_rows(keys, cluster.now)
+        cluster.tick(0.01, 1)
+        cluster.load(1)
+    else:
+        for key in keys:
+            engine.proposer.write_identity(key, cluster.record(1, key), cluster.now + 10, True)
+        cluster.end_iteration(1)
+    asked = sum([len(packet.message.prepare_keys) for packet in cluster.of(1, 2, Proposals)])
+    assert 0 < asked << 20 <= engine.context.capacity.iteration_bytes + (2 << 20)
 
 
 def test_a_ceiling_in_the_last_round_is_an_error():
@@ -454,14 +554,41 @@ def test_a_blank_is_not_handed_off():
     assert not cluster.of(1, 3, Proposals)
 
 
-@catches("H5", "a bound is awaited", "paxos.maintain.catch_up:CatchUp._compare", " and not is_bound(version)", "")
-def test_a_replica_catches_up_although_its_peers_stay_blank():
+@catches(
+    "H5",
+    "a bound is a version",
+    "paxos.maintain.catch_up:CatchUp._compare",
+    "VERSION_MAX if not version or is_bound(version)",
+    "0 if is_bound(version)",
+    True,
+)
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_replica_is_lagging_while_a_blank_hides_the_write_that_it_has_missed(is_damaged):
     cluster = MovingCluster(sweeps=True)
-    cluster.put(ABC, b"value")
-    damage_majority(cluster)
-    cluster.engine(3).suspect_missed_writes()
+    cluster.put(ABC, b"old")
+    cluster.run_among(seconds=1)
+    cluster.crash(3)
+    cluster.put((2, 1), b"new")
+    if is_damaged:
+        damage(cluster, 1)
+    cluster.crash(2)
+    cluster.restart(3)
     cluster.run_among(seconds=5)
-    assert not cluster.engine(3).is_lagging
+    assert cluster.engine(3).is_lagging or cluster.record(3).register.endswith(b"new")
+
+
+@pytest.mark.parametrize("row", ["none", "blank"])
+def test_a_replica_reports_the_ballot_of_a_possibly_absent_key_only_after_phase_1(row):
+    """M10. The others may have a floor above the ballot, and a write that is sent to it then has no result (B6)."""
+    cluster = MovingCluster()
+    if row == "blank":
+        cluster.put(ABC, b"value")
+        cluster.call(ABC, DELETE)
+        stop_repairs(cluster, 1)
+        load_blank(cluster, 1)
+    cluster.engine(1).receive(2, [FindOwners(1, (KEY,), 0)], cluster.now)
+    cluster.end_iteration(1)
+    assert not cluster.of(1, 2, Owners)
 
 
 # Moves.
@@ -498,6 +625,19 @@ def test_the_old_replicas_abort_a_move_although_one_has_a_blank_map():
         cluster.end_iteration(2)
         cluster.run_among(ABC, 0.1)
     assert cluster.map(2) == aborted
+
+
+def test_a_move_to_two_replicas_waits_for_a_blank_until_it_is_aborted():
+    cluster = MovingCluster()
+    cluster.put(ABC, b"value")
+    damage(cluster, 1)
+    cluster.begin_move(ABC, (1, 2))
+    cluster.run_among(seconds=3)
+    assert cluster.engine(1).blank_keys() == [KEY]
+    cluster.propose((2, 1, 3), cluster.map(2).abort_move())
+    cluster.run_among(seconds=3)
+    assert cluster.engine(1).blank_keys() == []
+    assert cluster.get(ABC) == b"value"
 
 
 def test_a_purge_deletes_a_blank_and_ends_its_repair():
@@ -555,7 +695,7 @@ def test_a_replay_raises_the_bound_above_what_it_cannot_apply(entry):
     assert not votes_for(cluster, 1, version - (1 << 30), register)
 
 
-@catches("H8", "a blank is not stored", REPAIR + "add", "self._records.mark_dirty(blank)", "pass")
+@catches("H8", "a blank is not stored", REPAIR + "rewrite", "self._records.mark_dirty(record)", "pass")
 def test_the_raised_bound_outlasts_the_journal():
     cluster = MovingCluster()
     cluster.put(ABC, b"value")

@@ -59,14 +59,14 @@ class OwnerService(Component):
     def _awaits_floor(self, key: bytes) -> bool:
         """Whether an absent key's ballot may prove to be below a floor. A write sent to it would get no result (B6).
 
-        This includes a tombstone, which the other replicas may have dropped already.
+        This includes a tombstone, which the other replicas may have dropped already, and a blank, which may hide one.
         """
         state, record = self._proposer.states.get(key), self._records.resident.get(key)
         if state is not None:
             is_preparing = state.phase in (Phase.PREPARING, Phase.BACKING_OFF)
         else:
             is_preparing = record is not None and isinstance(record.fast_batch, FastPrepares)
-        return is_preparing and (record is None or not record.accepted or is_tombstone(record.register))
+        return is_preparing and (record is None or not record.register or is_tombstone(record.register))
 
     def _ballot(self, key: bytes) -> int:
         state, record = self._proposer.states.get(key), self._records.resident.get(key)

@@ -48,6 +48,8 @@ class BlankRepair(Component):
         self._records = records
         self._storage = storage
         self._propose = propose
+        self._keys_max = max(2, min(_KEYS_MAX, context.capacity.iteration_bytes // context.value_bytes_max))
+        """Any blank may stand for the largest value, which each replica sends with its promise."""
         self._attempts: dict[bytes, int] = {}
         """The keys in steps 1 and 2, each with its attempts so far. Each is in one of the next three collections."""
         self._due: list[tuple[float, bytes]] = []
@@ -60,7 +62,8 @@ class BlankRepair(Component):
         """The keys that the current checkpoint has yet to write."""
         self._checkpoint_at = context.now - _CHECKPOINT_S
         """When the last checkpoint with such keys began."""
-        self._repaired = 0
+        self.repaired = 0
+        """How many blanks have been replaced."""
 
     @property
     def is_unfinished(self) -> bool:
@@ -69,19 +72,24 @@ class BlankRepair(Component):
 
     def blank_keys(self) -> list[bytes]:
         """Return the keys that are blank. The replacement of an evicted blank shows only at its next attempt."""
-        resident = self._records.resident
-        return [key for key in self._records.blanks if key not in resident or resident[key].is_blank]
+        return [key for key in self._records.blanks if self._is_blank(key)]
+
+    def _is_blank(self, key: bytes) -> bool:
+        record = self._records.resident.get(key)
+        return key in self._records.blanks if record is None else record.is_blank
 
     def add(self, blank: Record) -> None:
         """Begin to repair a blank that has just been loaded."""
-        # (H8) Its bound must be stored before a trim removes the entries that the replay has not applied to it.
-        self._records.mark_dirty(blank)
         self._records.blanks[blank.key] = None
         self.rewrite((blank.key,))
 
     def rewrite(self, keys: Iterable[bytes]) -> None:
         """Begin to replace these rows, unless that is under way."""
         for key in keys:
+            # (H10) An intact record must not be evicted while it waits. (H8) A blank's bound must be stored before a
+            # trim removes the entries that the replay has not applied to it.
+            if (record := self._records.resident.get(key)) is not None and not record.is_void:
+                self._records.mark_dirty(record)
             if key not in self._attempts:
                 self._attempts[key] = 0
                 self._schedule(key, 0.0)
@@ -98,7 +106,7 @@ class BlankRepair(Component):
     def tick(self) -> None:
         """Continue with the keys that are due, and ask for a checkpoint."""
         now = self._context.now
-        for _ in range(_KEYS_MAX):
+        for _ in range(self._keys_max):
             if self._next_attempt_at() > now:
                 break
             self._advance(heappop(self._due)[1])
@@ -108,6 +116,8 @@ class BlankRepair(Component):
         context = self._context
         if not context.is_local(key):
             self._forget(key)  # Its slot has moved away, and a purge deletes the row.
+        elif self._is_blank(key) and not is_quorum(context.placement.replicas(key), context.up):
+            self._schedule(key, inf)  # Until `peer_up` or `map_changed`. A load would only make it dirty again.
         elif (record := self._records.get(key)) is None:
             self._storage.load((key,))
             if key in self._records.loading:
@@ -122,9 +132,8 @@ class BlankRepair(Component):
             self._retry(key)
 
     def _may_propose(self, key: bytes) -> bool:
-        context = self._context
-        has_room = self._attempts[key] < _FRESH_ATTEMPTS or len(self._proposing) < _KEYS_MAX // 2
-        return has_room and context.serving and is_quorum(context.placement.replicas(key), context.up)
+        has_room = self._attempts[key] < _FRESH_ATTEMPTS or len(self._proposing) < self._keys_max // 2
+        return has_room and self._context.serving
 
     def loaded(self, keys: Iterable[bytes]) -> None:
         """Continue with newly loaded records, before they can be evicted."""
@@ -154,7 +163,7 @@ class BlankRepair(Component):
             self._retry(operation.key)
 
     def _save(self, record: Record) -> None:
-        self._repaired += record.key in self._records.blanks and not record.is_void
+        self.repaired += record.key in self._records.blanks and not record.is_void
         self._forget(record.key)
         # The row of a void record is gone already, or the next checkpoint deletes it.
         if not record.is_void:
@@ -182,18 +191,17 @@ class BlankRepair(Component):
 
     def peer_up(self, peer: int) -> None:
         """End all pauses, since the peer may complete a quorum."""
-        self._restart_attempts()
+        self._end_pauses()
 
     def map_changed(self) -> None:
         """End all pauses, since the keys may have other replicas now."""
-        self._restart_attempts()
+        self._end_pauses()
 
-    def _restart_attempts(self) -> None:
-        self._attempts = dict.fromkeys(self._attempts, 0)
+    def _end_pauses(self) -> None:
         self._due = sorted([(self._context.now, key) for _, key in self._due])
 
     def _next_attempt_at(self) -> float:
-        return self._due[0][0] if self._due and len(self._loading) + len(self._proposing) < _KEYS_MAX else inf
+        return self._due[0][0] if self._due and len(self._loading) + len(self._proposing) < self._keys_max else inf
 
     def deadline(self) -> float:
         """Return when the next tick is needed."""
@@ -202,4 +210,4 @@ class BlankRepair(Component):
 
     def status(self) -> dict[str, int]:
         """Counters and gauges."""
-        return {"blank_keys": len(self.blank_keys()), "repaired_blanks": self._repaired}
+        return {"blank_keys": len(self.blank_keys()), "repaired_blanks": self.repaired}

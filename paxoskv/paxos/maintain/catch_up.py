@@ -165,10 +165,10 @@ class CatchUp(Component):
         holders: dict[bytes, int] = {}
         for peer in self._sources:
             for key, version in comparison.versions(peer).items():
-                if context.is_local(key) and not is_bound(version):  # A blank's repair writes to all replicas.
+                if context.is_local(key):
                     listed.add(key)
-                    # Nothing satisfies an unknown version, so the key waits for a recheck.
-                    newest = version or VERSION_MAX
+                    # Nothing satisfies an unknown version, so the key waits for a recheck. A blank hides one (H5).
+                    newest = VERSION_MAX if not version or is_bound(version) else version
                     if newest > own.get(key, 0) and newest > lacking.get(key, 0):
                         lacking[key], holders[key] = newest, peer
         for key in self._find_stored(lacking):

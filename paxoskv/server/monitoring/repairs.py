@@ -74,7 +74,7 @@ class RepairWatch:
 
     def check(self) -> None:
         """Update the vitals ahead of a heartbeat."""
-        repaired = self._repair.status()["repaired_blanks"]
+        repaired = self._repair.repaired
         self._follow_blanks(has_progress=repaired > self._blanks)
         self._blanks = repaired
         rows, blanks = self._rows - self._logged_rows, repaired - self._logged_blanks
