@@ -28,7 +28,13 @@ from paxoskv.server.monitoring.port import CONNECTIONS_MAX
 from paxoskv.tools.local.launcher import free_base_port
 
 PROMETHEUS = Path(__file__).parents[3] / "deploy/prometheus"
-PAXOS_ONLY = {"prepare_retries_total", "read_retries_total", "repaired_keys_total"}
+PAXOS_ONLY = {
+    "blank_keys",
+    "repaired_blanks_total",
+    "prepare_retries_total",
+    "read_retries_total",
+    "repaired_keys_total",
+}
 TLS_ONLY = {"certificate_expiry_timestamp_seconds", "certificate_warning_timestamp_seconds"}
 
 

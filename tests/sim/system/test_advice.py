@@ -95,6 +95,7 @@ class Site(contextlib.ExitStack):
         running.context.spawn(running.driver.checkpointer.checkpoint_now())
         await asyncio.sleep(1)
         assert self.stage.server(node).drive.damage_page(disk.FLIPPED_BIT, random.Random(0))
+        self.stage.server(node).drive.database.ceiling = None  # Without blanks, any damage costs a mark.
         await self.stage.until(lambda: self.stage.server(node).drive.is_marked, INTERVAL_S + 5)
 
     async def fill(self, *nodes):

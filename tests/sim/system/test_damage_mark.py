@@ -33,6 +33,7 @@ async def damage(stage, kind, *nodes):
         await asyncio.sleep(1)
     for node in nodes:
         assert stage.server(node).drive.damage_page(kind, random.Random(0))
+        stage.server(node).drive.database.ceiling = None  # Without blanks, any damage costs a mark.
 
 
 def start_with_rejoin(server):
