@@ -19,7 +19,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
 
-from paxoskv.core.blanks import encode_blank
+from paxoskv.core.blanks import encode_blank, promise_of
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import errors
 from paxoskv.storage.database import buckets, checksum, meta_seal, schema, seal, summary
@@ -221,6 +221,11 @@ class _Rebuild:
         stale = {key for key, guard in rows if wrong.issuperset(buckets_of(guard))}
         if wrong.difference(*map(buckets_of, checksum.of_keys(lost | stale))):
             raise Refused("a row that has since been deleted was not as it was written")
+        for key in stale:
+            [(record,)] = self._target.execute("SELECT record FROM records WHERE key = ?", (key,))
+            if promise_of(record) > self._ceiling:
+                # The seal does not show it if all pages of the metadata have lost their latest writes.
+                raise Refused("its metadata is older than its rows")
         return stale
 
     def _confirm_read_errors(self) -> None:

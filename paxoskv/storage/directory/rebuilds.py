@@ -24,6 +24,8 @@ BLANKS: Final = "rebuilt_blanks"
 """How many blanks the last rebuild has made."""
 
 PREFIX: Final = "replaced-"
+FIRST: Final = PREFIX + "1"
+"""This subdirectory is deleted last, so it exists if any does."""
 NEW_FILE: Final = "paxoskv.rebuilding"
 
 
@@ -96,7 +98,7 @@ def _move(paths: list[Path], source: Path, target: Path) -> None:
 def delete_replaced(directory: Path) -> None:
     """Delete the replaced databases, if there are any. Raises StorageError."""
     try:
-        for path in list_replaced(directory):
+        for path in reversed(list_replaced(directory)):
             shutil.rmtree(path)
     except OSError as error:
         raise refusal_of_error(directory, error) from error

@@ -353,6 +353,16 @@ async def misdirect_each_write_of_the_metadata_onto_the_index(store):
             store.rebuild()
 
 
+async def lose_the_writes_of_all_metadata(store):
+    await store.fill({KEY: record_of(KEY, 9000)})
+    at = store.page_with(b"9000 of " + KEY)
+    rows, store.new = store.new[at : at + PAGE], store.old
+    store.damage({at: rows})
+    store.path.with_name("paxoskv.db-wal").write_bytes(bytes(100))
+    with mock.patch.object(integrity, "_check_wal"), pytest.raises(Refused, match="older than its rows"):
+        store.rebuild()
+
+
 async def hide_a_row_of_the_metadata(store):
     await store.fill()
     with contextlib.closing(sqlite3.connect(store.path, isolation_level=None)) as database:
@@ -454,6 +464,9 @@ WRITER = "paxoskv.storage.database.record_writer:RecordWriter."
 RUN, CONDITIONS = REBUILD + "_Rebuild.run", REBUILD + "_check_conditions"
 MUTANTS = {
     Mutant(
+        "a row may exceed the ceiling", "H11", REBUILD + "_Rebuild._find_stale_rows", "> self._ceiling", "< 0"
+    ): lose_the_writes_of_all_metadata,
+    Mutant(
         "the seal moves between pages",
         "H11",
         "paxoskv.storage.database.checksum:with_fixed_size",
@@ -516,6 +529,7 @@ MUTANTS = {
         lose_a_key_in_table_and_index,
         misdirect_the_metadata_onto_the_only_changed_row,
         misdirect_each_write_of_the_metadata_onto_the_index,
+        lose_the_writes_of_all_metadata,
         hide_a_row_of_the_metadata,
         flip_the_engines_record,
         lose_the_write_of_the_engines_record,
