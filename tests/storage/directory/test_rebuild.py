@@ -234,7 +234,8 @@ async def test_any_zeroed_page_is_rebuilt_unless_no_peer_could_supply_it(store):
     assert len(refused) <= 5 < len(store.new) // PAGE // 4
 
 
-async def test_a_flipped_bit_anywhere_is_rebuilt_or_refused(store, seed=0):
+@pytest.mark.parametrize("seed", [0])
+async def test_a_flipped_bit_anywhere_is_rebuilt_or_refused(store, seed):
     await store.fill()
     rng, outcomes = random.Random(seed), Counter()
     for _ in range(150):
@@ -245,7 +246,8 @@ async def test_a_flipped_bit_anywhere_is_rebuilt_or_refused(store, seed=0):
     assert outcomes[None] < 20 < outcomes[1]
 
 
-async def test_a_misdirected_write_between_any_pages_is_rebuilt_or_refused(store, seed=0):
+@pytest.mark.parametrize("seed", [0])
+async def test_a_misdirected_write_between_any_pages_is_rebuilt_or_refused(store, seed):
     changes = {key: record_of(key, 2000) for key in KEYS} | dict.fromkeys(KEYS[100::40])
     await store.fill(changes | {key + b"+": record_of(key, 3000) for key in KEYS[::60]})
     pages, rng, outcomes = range(0, len(store.old), PAGE), random.Random(seed), Counter()
