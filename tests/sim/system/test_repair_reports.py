@@ -139,7 +139,9 @@ def test_a_key_that_is_blank_on_two_nodes_takes_neither_out_of_service():
             assert stage.now - began < 1
         health = seen_by(stage, 3)
         assert (health.quorum, health.tolerated_failures) == (True, 0)
-        assert set(findings(stage)) == {(kind, node) for kind in ("keys-blank", "disk-damaged") for node in (1, 2)}
+        damaged = {(kind, node) for kind in ("keys-blank", "disk-damaged") for node in (1, 2)}
+        # Node 3 has been without a quorum, and the blanks may hide a write that it has missed.
+        assert set(findings(stage)) == damaged | {("node-lagging", 3)}
         for number in (1, 2, 3):
             async with stage.through(number) as direct:
                 assert (await direct.get("other")).value == b"v"
