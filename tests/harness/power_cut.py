@@ -115,7 +115,7 @@ class Folder:
                 self.names |= names
         self.pending = [(at, names) for at, names in self.pending if at >= begun]
 
-    def rename_into(self, name: str, node: File | Folder | None) -> None:
+    def rename_into(self, name: str, node: File | Folder) -> None:
         """Add an entry that another directory is losing. It is durable at once."""
         self.pending = [(at, {key: names[key] for key in names if key != name}) for at, names in self.pending]
         self.names[name] = node
@@ -189,7 +189,8 @@ class Disk:
             names = {path.name: None, to.name: node}
             if to.parent != path.parent:
                 # A rename never loses the file, so its new entry survives any cut that its old one does not.
-                self._folder_of(to).rename_into(to.name, names.pop(to.name))
+                self._folder_of(to).rename_into(to.name, node)
+                names = {path.name: None}
         elif operation.kind in ("open", "mkdir"):
             if path not in self._nodes:
                 self._nodes[path] = node = Folder() if operation.kind == "mkdir" else File()

@@ -516,7 +516,7 @@ async def test_a_foreign_lock_is_waited_for(
         shell.execute("BEGIN IMMEDIATE")
         seen = await watch(storage)
         remembering = asyncio.create_task(storage.remember_peer(2, "uuid"))
-        await eventually_async(lambda: seen.count("INSERT OR REPLACE") >= 3, interval_s=0)
+        await eventually_async(lambda: seen.count("INSERT INTO meta") >= 3, interval_s=0)
         assert not remembering.done()
         assert storage.disk_full is False
         # Journal commits are unaffected.

@@ -39,8 +39,9 @@ def record_start(folder, shim, *unsynced):  # noqa: F811
 
 
 def list_steps(disk):
-    """Return the cuts around each operation but the writes, which `Disk.cut` tears anyway."""
-    return sorted({at + after for at, each in enumerate(disk.log) if each.kind != "write" for after in (0, 1)})
+    """Return the cuts around each sync and each change of a name. `Disk.cut` tears the writes in between."""
+    steps = [at for at, each in enumerate(disk.log) if each.kind in ("sync", "mkdir", "rename", "unlink")]
+    return sorted({at + after for at in steps for after in (0, 1)})
 
 
 async def check_cut(store, disk, cut, folder):
