@@ -40,11 +40,12 @@ MUTANTS = (
         "if record.is_blank:\n            continue\n        if self._is_collectable(record, version):",
     ),
     Mutant(
-        "sync page omits a blank",
+        "sync does not dispute a blank",
         "H7",
-        "paxoskv.paxos.move.source:PageSource._build",
-        "if promised:",
-        "if promised and (register or not version):",
+        "paxoskv.paxos.move.merge:merge_pages",
+        "if key in blanks or (",
+        "if key not in blanks and (",
+        ("paxoskv.paxos.move.sync",),
     ),
     Mutant(
         "replay applies entries to a blank",
@@ -64,8 +65,7 @@ def configure(mutant: Mutant, seed: int) -> Configuration:
     if mutant.rule == "H6":
         drawn = replace(add_take_overs(replace(drawn, operations=160)), keys=4)  # These runs collect tombstones.
     elif mutant.rule == "H7":
-        # A reservation would stand in for the promise that the page omits.
-        moves = tuple([Fault(MOVE, operation, 0.0, 0.0, 1, 1, 0.0) for operation in (20, 40)])
-        drawn = replace(drawn, moves=True, faults=moves, take_over=0.0, sweep_pace=1.0, parked_messages=8)
-    # Only a majority of blanks can agree on a bound, or be all that a sync reads.
-    return replace(drawn, blanks=0.3, excess_blanks=mutant.rule in ("H5", "H7"), cache_bytes=1, scanners=1)
+        move = Fault(MOVE, 50, 0.0, 0.0, 1, 1, 0.0)
+        drawn = replace(drawn, moves=True, faults=(move,), keys=8, sweep_pace=1.0, parked_messages=8)
+    # Only a majority of blanks can agree on a bound.
+    return replace(drawn, blanks=0.3, excess_blanks=mutant.rule == "H5", cache_bytes=1, scanners=1)
