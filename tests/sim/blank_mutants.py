@@ -54,7 +54,7 @@ MUTANTS = (
         "record.raise_bound(ballot)",
         "pass",
     ),
-    Mutant("new blank is not stored", "H8", REPAIR + "add", "self._records.mark_dirty(blank)", "pass"),
+    Mutant("new blank is not stored", "H8", REPAIR + "rewrite", "self._records.mark_dirty(record)", "pass"),
     Mutant("blank is not repaired", "H9", REPAIR + "_advance", "self._propose_identity(key)", "self._retry(key)"),
 )
 
