@@ -4,12 +4,13 @@ from tools.runs import Runs, World
 
 
 def make_world(tombstones=()):
-    types = {"ballot": range(4), "version": [0], "position": range(14), "map_epoch": range(4)}
+    types = {"ballot": range(6), "version": [0], "position": range(14), "map_epoch": range(4)}
     return World(types, {"bal": lambda version: version // 10, "is_tombstone": lambda version: version in tombstones})
 
 
 WHOLE, SHORT = False, True
 AS_IT_IS, AS_BEFORE_ITS_DELETION = False, True
+INTACT, DAMAGED = False, True
 runs = Runs("journal.ivy", make_world)
 
 
@@ -102,7 +103,7 @@ def test_a_replay_casts_a_vote_that_the_node_has_refused(run):
     restart(run, 3)
 
 
-def tombstone_in_the_database(run):
+def vote_in_the_database(run):
     run.accept(11, WHOLE)
     run.commit(1)
     checkpoint(run, 1)
@@ -110,7 +111,7 @@ def tombstone_in_the_database(run):
 
 @runs.without("C2 a dropped record is kept", violates="keeps_vote", tombstones=[11])
 def test_a_crash_leaves_neither_a_tombstone_nor_its_floor(run):
-    tombstone_in_the_database(run)
+    vote_in_the_database(run)
     run.drop()
     save_record(run)
     restart(run, 0)
@@ -118,7 +119,7 @@ def test_a_crash_leaves_neither_a_tombstone_nor_its_floor(run):
 
 @runs.without("C2 a deletion that the checkpoint covers is saved", violates="keeps_vote", tombstones=[11])
 def test_a_checkpoint_saves_a_tombstone_and_trims_the_vote_that_follows_its_drop(run):
-    tombstone_in_the_database(run)
+    vote_in_the_database(run)
     run.drop()
     run.accept(21, WHOLE)
     run.commit(3)
@@ -130,7 +131,7 @@ def test_a_checkpoint_saves_a_tombstone_and_trims_the_vote_that_follows_its_drop
 
 @runs.without("M8 a purge waits for a durable map", violates="keeps_vote", tombstones=[11])
 def test_the_record_that_is_kept_for_a_purge_is_not_the_durable_one(run):
-    tombstone_in_the_database(run)
+    vote_in_the_database(run)
     run.drop()
     run.prepare(2)
     leave(run, 1)
@@ -230,7 +231,140 @@ def test_a_purge_of_the_saved_epoch_does_the_same(run):
     crash_before_the_trim(run, purge_and_return(run, has_skipped_an_epoch=True))
 
 
+# Blanks.
+
+
+def restart_with_a_damaged_row(run, entries):
+    run.crash()
+    run.load_blank(DAMAGED)
+    for _ in range(entries):
+        run.replay_entry()
+    run.finish_replay()
+
+
+@runs.without("H1 the ceiling covers a record", violates="bound_covers_replies")
+def test_a_restart_reveals_a_vote_that_only_the_damaged_row_has(run):
+    run.accept(11, WHOLE)
+    save_record(run)
+    restart(run, 0)
+    restart_with_a_damaged_row(run, 1)
+
+
+@runs.without("H1 the ceiling covers a blank", violates="bound_covers_replies")
+def test_a_stored_blank_is_damaged_and_forgets_a_copied_promise(run):
+    vote_in_the_database(run)
+    run.load_blank(DAMAGED)
+    run.copy(3, 0)
+    run.commit(2)
+    checkpoint(run, 2)
+    run.load_blank(DAMAGED)
+    checkpoint(run, 2)
+    restart(run, 0)
+
+
+@runs.without("H2 the bound is above the ceiling", violates="bound_covers_replies")
+def test_the_bound_is_not_above_a_trimmed_vote(run):
+    vote_in_the_database(run)
+    restart_with_a_damaged_row(run, 0)
+
+
+@runs.without("H2 a record in memory never becomes a blank", violates="blank_covers_record")
+def test_the_ceiling_lacks_a_vote_that_no_checkpoint_has_saved(run):
+    vote_in_the_database(run)
+    run.accept(21, WHOLE)
+    run.commit(2)
+    run.load_blank(DAMAGED)
+
+
+@runs.without("H2 the bound is above the floor", violates="bound_covers_floor")
+def test_the_bound_is_not_above_the_saved_floor(run):
+    vote_and_then_a_higher_floor(run)
+    checkpoint(run, 2)
+    restart_with_a_damaged_row(run, 0)
+
+
+@runs.without("H8 a replay raises the bound above the floor", violates="bound_covers_floor")
+def test_the_bound_is_not_above_a_replayed_floor(run):
+    vote_in_the_database(run)
+    run.raise_floor(21)
+    run.commit(2)
+    restart_with_a_damaged_row(run, 1)
+
+
+@runs.without("H8 a replay raises the bound above a promise", violates="bound_covers_replies")
+def test_a_blank_ignores_a_journaled_promise(run):
+    vote_in_the_database(run)
+    run.prepare(3)
+    run.commit(2)
+    restart_with_a_damaged_row(run, 1)
+
+
+def blank_has_skipped_a_short_vote(run):
+    vote_in_the_database(run)
+    run.accept(21, SHORT)
+    run.commit(2)
+    restart_with_a_damaged_row(run, 1)
+
+
+@runs.without("H8 a replay raises the bound above a version", violates="bound_covers_replies")
+def test_a_skipped_short_vote_exceeds_the_bound(run):
+    blank_has_skipped_a_short_vote(run)
+
+
+@runs.without("H8 a blank is dirty", violates="bound_covers_replies")
+def test_the_trim_removes_a_vote_that_only_the_bound_in_memory_covers(run):
+    blank_has_skipped_a_short_vote(run)
+    checkpoint(run, 3)
+    restart_with_a_damaged_row(run, 0)
+
+
+@runs.without("H4 a vote that replaces a blank is above the floor", violates="keeps_vote", tombstones=[11])
+def test_a_row_is_readable_again_and_the_floor_refuses_the_vote_that_has_replaced_its_blank(run):
+    vote_in_the_database(run)
+    run.drop()
+    run.commit(2)
+    restart_with_a_damaged_row(run, 1)
+    run.raise_floor(32)
+    run.accept(31, WHOLE)
+    run.commit(5)
+    restart(run, 4)
+
+
 # With all rules in place.
+
+
+@runs.reaches()
+def test_a_blank_is_stored_loaded_again_and_replaced_by_a_vote(run):
+    blank_has_skipped_a_short_vote(run)
+    checkpoint(run, 3)
+    run.load_blank(INTACT)
+    restart(run, 0)
+    run.accept(41, WHOLE)
+    run.commit(5)
+    restart(run, 2)
+
+
+@runs.reaches()
+def test_a_blank_takes_a_copied_promise_and_then_a_copied_vote(run):
+    vote_in_the_database(run)
+    run.load_blank(DAMAGED)
+    run.copy(3, 12)
+    run.copy(2, 21)
+    run.commit(3)
+    restart(run, 2)
+
+
+@runs.reaches()
+def test_a_checkpoint_keeps_a_purged_blank_and_the_replay_purges_it(run):
+    vote_in_the_database(run)
+    run.load_blank(DAMAGED)
+    leave(run, 1)
+    run.commit(2)
+    run.purge()
+    save_record(run, AS_BEFORE_ITS_DELETION)
+    run.commit(3)
+    restart(run, 2)
+    run.finish_purge()
 
 
 @runs.reaches()
@@ -273,7 +407,7 @@ def test_a_replay_recreates_a_dropped_record_and_drops_it_again(run):
 
 @runs.reaches(tombstones=[11])
 def test_a_replayed_drop_removes_a_tombstone_that_came_back_before_a_higher_promise(run):
-    tombstone_in_the_database(run)
+    vote_in_the_database(run)
     run.drop()
     run.copy(1, 0)
     run.accept(11, WHOLE)
@@ -304,7 +438,7 @@ def test_a_replay_skips_a_finished_purge_of_the_saved_epoch(run):
 
 @runs.reaches(tombstones=[11])
 def test_a_purge_lists_a_key_that_has_been_dropped(run):
-    tombstone_in_the_database(run)
+    vote_in_the_database(run)
     run.drop()
     leave(run, 1)
     run.commit(3)
