@@ -353,14 +353,18 @@ def superseded_step_is_read_and_then_overwritten(run, holders, later_quorum):
     accept(run, later_quorum, 40)
 
 
-@runs.without("M5 a later own vote is a dispute", violates="one_history", source=FIVE, c=11, nodes=7)
-def test_a_repair_reaches_the_new_replicas_before_the_promise_that_forbids_it(run):
+def repair_precedes_the_promise(run):
     first_write(run, THREE, ONE)
     own(run, B3, (3, 4, 5))
     run.accept(5, 30)
     run.begin_joint((5, 6, 7))
     run.write_back(1)
     accept(run, (6, 7), 11)
+
+
+@runs.without("M5 a later own vote is a dispute", violates="one_history", source=FIVE, c=11, nodes=7)
+def test_a_repair_reaches_the_new_replicas_before_the_promise_that_forbids_it(run):
+    repair_precedes_the_promise(run)
     sync(run, (6, 7), sources=(2, 3, 4))
     superseded_step_is_read_and_then_overwritten(run, (6, 7), (5, 6))
 
@@ -665,7 +669,106 @@ def test_a_replica_that_has_not_synced_takes_the_key_over_without_the_time_floor
     resend_in_a_take_over_after_node_3_has_missed_the_sync(run, sender=3, peer=2)
 
 
+# Blanks.
+
+
+def chosen_vote_is_damaged(run):
+    first_write(run, (1, 2))
+    run.choose((1, 2), (1, 2))
+    run.make_blank(1, 20)
+
+
+@runs.without("H3 a blank gives no promise", violates="one_history", source=THREE, c=11)
+def test_a_new_round_counts_a_blank_as_empty(run):
+    chosen_vote_is_damaged(run)
+    own(run, B3, (1, 3))
+
+
+@runs.without("H5 a blank reports its bound", violates="fresh_absent", source=THREE, c=11)
+def test_a_read_counts_a_blank_as_empty(run):
+    chosen_vote_is_damaged(run)
+    read(run, (1, 3))
+    run.return_absent((1, 3), (1, 3))
+
+
+@runs.without("H6 a blank confirms nothing", violates="one_history", source=THREE, c=12)
+def test_a_deleted_value_is_readable_again_after_the_collection(run):
+    first_write(run, (1, 2), THREE)
+    write(run, B1, 12, (1, 2), DELETES)
+    run.choose((1, 2), (1, 2))
+    run.make_blank(3, 20)
+    for node in THREE:
+        run.confirm(node, 12)
+    run.agree(12)
+    run.drop(1)
+    run.read_row_again(3)
+    own(run, B3, (1, 3))
+
+
+@runs.without("H7 a blank on a page is a dispute", violates="one_history", source=THREE, c=11)
+def test_two_equal_bounds_pass_for_a_chosen_version(run):
+    chosen_vote_is_damaged(run)
+    run.make_blank(2, 20)
+    move(run, (4,), sources=(1, 2))
+    own(run, B3, (4,))
+
+
+@runs.without("H7 an own blank is a dispute", violates="one_history", source=FIVE, c=11, nodes=7)
+def test_blanks_hide_a_repair_that_came_before_the_promise_that_forbids_it(run):
+    repair_precedes_the_promise(run)
+    run.make_blank(6, 20)
+    run.make_blank(7, 20)
+    sync(run, (6, 7), sources=(2, 3, 4))
+    run.read_row_again(6)
+    run.read_row_again(7)
+    superseded_step_is_read_and_then_overwritten(run, (6, 7), (5, 6))
+
+
+@runs.without("H4 only a copy above the bound replaces a blank", violates="one_history", source=ONE, c=12)
+def test_a_page_in_flight_replaces_a_blank_that_hides_a_later_vote(run):
+    first_write(run, ONE)
+    run.begin_joint(TWO)
+    read_pages(run, ONE)
+    write(run, B1, 12, (1, 2))
+    run.choose(ONE, TWO)
+    run.make_blank(2, 20)
+    install(run, TWO, ONE)
+    run.finish_move(TWO)
+
+
+runs.has_no_counterexample(
+    "H7 the bound is copied as a promise",
+    "The key is disputed, and a majority of the new replicas votes for the write that settles the dispute. "
+    "The proof uses the rule, because it treats all copied promises alike.",
+)
+
+
 # With all rules in place.
+
+
+@runs.reaches(source=THREE, c=11)
+def test_a_blank_is_disputed_read_around_and_repaired_during_a_move(run):
+    chosen_vote_is_damaged(run)
+    run.begin_joint((1, 2, 4))
+    sync(run, (1, 4), sources=(1, 2))
+    read(run, (1, 2))
+    own(run, B3, (2, 3), (2, 4))
+    accept(run, (1, 2, 4), 30)
+    run.return_register((1, 2), (1, 2), 30, (1, 2), (1, 2))
+    run.settle(30, (1, 2), (1, 4))
+    run.finish_move((1, 4))
+
+
+@runs.reaches(source=THREE, c=31)
+def test_a_copy_replaces_a_blank_and_another_row_is_readable_again(run):
+    first_write(run, (1, 2))
+    run.make_blank(1, 20)
+    own(run, B3, (2, 3))
+    write(run, B3, 31, (2, 3))
+    run.make_blank(2, 40)
+    run.read_row_again(2)
+    move(run, ONE, sources=(2, 3))
+    own(run, B4, ONE)
 
 
 @runs.reaches(source=THREE, c=11)
