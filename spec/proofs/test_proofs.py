@@ -47,7 +47,7 @@ def test_the_axioms_do_not_prove_everything(model, tmp_path):
 @pytest.mark.parametrize("model", MODELS)
 def test_nothing_is_assumed_among_the_actions_or_in_the_proof(model):
     actions, _, proof = (SPEC / model).read_text().partition("\nafter init")[2].partition("- Proof\n")
-    declarations = {"relation", "definition", "invariant"}
+    declarations = {"relation", "function", "definition", "invariant"}
     assert set(re.findall(r"^\w+", proof, re.M)) <= declarations
     assert set(re.findall(r"^\w+", actions, re.M)) <= {*declarations, "export", "action"}
 
