@@ -126,8 +126,8 @@ _EXEMPT_BYTES_MAX: Final = 2048
 _EXEMPT_MIN: Final = 32
 """A lane has at most a window of exempt requests in flight, or this many. Further ones wait like any others."""
 _RENEWALS_MIN: Final = 128
-"""It replaces _EXEMPT_MIN for a request without a value, which is cheap. A lease renews or deletes this many keys at
-once, and large values can make the window far smaller."""
+"""Requests without a value are cheap, and have this many places of their own. A lease renews or deletes this many keys
+at once, and large values can make the window far smaller."""
 
 
 class _Waiting:
@@ -153,6 +153,10 @@ class _Queue:
         """The latest deadline so far."""
         self.is_ordered = True
         """Whether the deadlines ascend, to within a tick. Only requests at the front can then have waited too long."""
+
+    def has_large_write(self, key: bytes) -> bool:
+        """Whether a request on the key is too large to start outside the window."""
+        return any([each.size > _EXEMPT_BYTES_MAX for each in self.requests if each.operation.key == key])
 
 
 class _Lane:
@@ -201,7 +205,8 @@ class _Limit:
         self.window = window
         self.in_flight: set[Operation] = set()
         self.exempt: set[Operation] = set()
-        """The requests in flight that take no place in the window."""
+        self.renewals: set[Operation] = set()
+        """The requests in flight that take no place in the window. Those without a value are counted apart."""
         self.queues: OrderedDict[object, _Queue] = OrderedDict()
         """By connection, in the order of their turns. None is empty."""
         self.waited_at = now
@@ -240,8 +245,9 @@ class _Limit:
 
     def may_exempt(self, size: int, earlier: int) -> bool:
         """Whether a request may start outside the window, behind the `earlier` ones that wait for its key."""
-        least = _EXEMPT_MIN if size or earlier else _RENEWALS_MIN
-        return len(self.exempt) + earlier < max(self.window, least)
+        if size or earlier:
+            return len(self.exempt) + earlier < max(self.window, _EXEMPT_MIN)
+        return len(self.renewals) < max(self.window, _RENEWALS_MIN)
 
     def may_start(self, waiting: _Waiting, now: float) -> bool:
         """Whether a request has not waited for too long."""
@@ -369,8 +375,9 @@ class Gate:
                 if operation in limit.in_flight:
                     limit.in_flight.remove(operation)
                     limit.moved_at = now
-                elif limit.exempt:
+                else:
                     limit.exempt.discard(operation)
+                    limit.renewals.discard(operation)
                 if result.status < ERROR_STATUS_MIN:
                     limit.record_latency(operation, now)
             elif result.status < ERROR_STATUS_MIN:
@@ -488,10 +495,11 @@ class Gate:
         limit.arrived += 1
         queue = limit.queues.get(connection)
         earlier = queue.keys.get(operation.key, 0) if queue is not None else 0
-        if is_exempt and size <= _EXEMPT_BYTES_MAX and limit.may_exempt(size, earlier):
+        is_exempt = is_exempt and size <= _EXEMPT_BYTES_MAX and limit.may_exempt(size, earlier)
+        if is_exempt and not (earlier and queue is not None and queue.has_large_write(operation.key)):
             if earlier:
                 self._start_earlier(limit, connection, operation.key, now)
-            limit.exempt.add(operation)
+            (limit.exempt if size or earlier else limit.renewals).add(operation)
             self._start(operation, now)
         elif limit.has_room and not limit.queues:
             limit.in_flight.add(operation)

@@ -93,4 +93,30 @@ def test_the_writes_that_a_renewal_starts_leave_the_window_to_other_connections(
     assert gate.take_started() == [quiet]
 
 
+def limited_gate():
+    gate = Gate(Capacity(), map_of(3))
+    for number in range(80):
+        gate.admit([Operation(PUT, b"k%d" % number, b"v", deadline=60)], "first", number / 100)
+    gate.take_started()
+    assert gate.waiting
+    return gate
+
+
+def test_renewals_without_a_value_leave_a_place_for_one_with_a_value():
+    gate = limited_gate()
+    gate.admit([Operation(EXPIRE, b"lease/%d" % number, deadline=60) for number in range(40)], "lease", 0.8)
+    assert len(gate.take_started()) == 40
+    gate.admit([renewal := Operation(PUT, b"lock", b"token", b"token", expiry=9000, deadline=60)], "lock", 0.8)
+    assert gate.take_started() == [renewal]
+
+
+def test_an_expiry_does_not_exempt_large_writes():
+    gate = limited_gate()
+    value = bytes(1 << 20)
+    for number in range(40):
+        key = b"large/%d" % number
+        gate.admit([Operation(PUT, key, value, deadline=60), Operation(EXPIRE, key, deadline=60)], "cache", 0.8)
+    assert gate.take_started() == []
+
+
 test_mutant = rules.mutant_test()

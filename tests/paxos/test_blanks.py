@@ -355,6 +355,40 @@ def test_the_promises_for_large_values_stay_within_the_budget(is_damaged):
     assert 0 < asked << 20 <= engine.context.capacity.iteration_bytes + (2 << 20)
 
 
+def test_a_repair_without_a_quorum_ends_if_a_peer_replaces_the_blank():
+    cluster = MovingCluster()
+    cluster.put(ABC, b"value")
+    damage(cluster, 1)
+    cluster.cut(1, 3)
+    engine = cluster.engine(1)
+    engine.rewrite_rows([KEY], cluster.now)
+    cluster.run_among(seconds=0.2)
+    assert engine.blank_keys() == [KEY]
+    cluster.put((2, 1, 3), b"new")
+    cluster.run_among(seconds=2)
+    assert not cluster.record(1).is_blank
+    cluster.checkpoint(1)
+    cluster.run_among(seconds=35)
+    cluster.checkpoint(1)
+    evict_all(cluster, 1)
+    assert (engine.is_lagging, engine.blank_keys()) == (False, [])
+
+
+def test_a_value_expires_after_its_repair():
+    cluster = MovingCluster(sweeps=True)
+    expiry = cluster.engine(1).context.wall_ms + 3000
+    cluster.submit(1, Operation(PUT, KEY, b"v", expiry=expiry, deadline=9))
+    cluster.run_among(seconds=0.2)
+    damage(cluster, 1)
+    cluster.engine(1).rewrite_rows([KEY], cluster.now)
+    cluster.run_among(seconds=1)
+    assert cluster.record(1).register.endswith(b"v")
+    for node in ABC:
+        cluster.engine(node).wall(expiry + 1000)
+    cluster.run_among(seconds=8)
+    assert not [node for node in ABC if cluster.record(node).register.endswith(b"v")]
+
+
 def test_a_ceiling_in_the_last_round_is_an_error():
     with pytest.raises(ValueError, match="last ballot"):
         with_bound(encode_blank(ballots.make_ballot(ballots.ROUND_MAX, 1)), 0)
@@ -589,6 +623,34 @@ def test_a_replica_reports_the_ballot_of_a_possibly_absent_key_only_after_phase_
     cluster.engine(1).receive(2, [FindOwners(1, (KEY,), 0)], cluster.now)
     cluster.end_iteration(1)
     assert not cluster.of(1, 2, Owners)
+
+
+def test_a_peers_blanks_do_not_stop_the_comparison_of_later_keys():
+    cluster = MovingCluster(sweeps=True)
+    cluster.scan_records = 100
+    keys = [b"a%04d" % number for number in range(600)]
+    cluster.put(ABC, b"v", keys[0])
+    cluster.run_among(seconds=1)
+    cluster.crash(3)
+    cluster.put((2, 1), b"new", b"z")
+    cluster.crash(2)
+    restart_with_blanks(cluster, 1, keys)
+    cluster.restart(3)
+    cluster.engine(3).set_client_load(1.0)
+    cluster.run_among(seconds=5)
+    catch_up = cluster.engine(3).sweeps.catch_up
+    assert not catch_up._unchecked, len(catch_up.wanted)
+
+
+def test_a_page_bounds_the_version_that_a_blank_hides():
+    cluster = MovingCluster()
+    version = cluster.put(ABC, b"value")
+    damage(cluster, 1)
+    operation = ScanOperation(b"", None, True, cluster.now + 1.0)
+    cluster.scan(2, operation)
+    cluster.run_among(until=lambda: operation.done)
+    assert [item.version for item in operation.items] == [version]
+    assert operation.version_bound >= version
 
 
 # Moves.

@@ -188,6 +188,14 @@ class BlankRepair(Component):
         """Finish the repairs that a slice has written."""
         if self._saving:
             self._saving.difference_update(keys)
+        blanks = self._records.blanks
+        # Another node's write can replace a blank during its pause. After an eviction, nothing would show that.
+        if blanks and (replaced := [key for key in keys if key in blanks and not self._is_blank(key)]):
+            for key in replaced:
+                self.repaired += not self._records.resident[key].is_void
+                del blanks[key]
+            self._end_pauses()
+            self._context.wake_by(self.deadline())
 
     def peer_up(self, peer: int) -> None:
         """End all pauses, since the peer may complete a quorum."""

@@ -115,7 +115,7 @@ class CatchUp(Component):
         elif self.wanted and self._recheck_at <= now:
             later = [key for key in self.wanted if key >= self._recheck_from]
             self._request(min(later or self.wanted), None, True)
-        elif self._unchecked and len(self.wanted) < (_BUSY_KEYS if self.client_load else _WINDOW_KEYS):
+        elif self._unchecked and self._count_requested() < (_BUSY_KEYS if self.client_load else _WINDOW_KEYS):
             if self._page_began_at is not None:
                 pause_s = min(_PAUSE_FACTOR * (now - self._page_began_at), _PAUSE_S_MAX)
                 self._page_began_at, self._next_page_at = None, now + self.client_load * pause_s
@@ -124,6 +124,10 @@ class CatchUp(Component):
                 self._request(self._unchecked[0][0], self._unchecked[0][1], False)
             else:
                 self._context.wake_by(self._next_page_at)
+
+    def _count_requested(self) -> int:
+        """Count the wanted keys, except those that only wait for a recheck."""
+        return len(self.wanted) - list(self.wanted.values()).count(VERSION_MAX)
 
     def _note_arrivals(self) -> None:
         store = self._acceptor.store
