@@ -48,6 +48,10 @@ class LeftoverWal(Unopenable):
     """The database is intact, but its WAL is that of another copy. The remedy is a new copy, never a replacement."""
 
 
+class DamagedWal(Damaged):
+    """SQLite cannot read the WAL's later commits, but `damaged_wal` may."""
+
+
 def damaged(path: Path, finding: str) -> Damaged:
     """Return the error for wrong contents. A node acts on it only after `rereading.confirm`."""
     return Damaged(f"{path} is damaged ({finding}). {RESTORE_OR_REPLACE}")

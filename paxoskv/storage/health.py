@@ -32,13 +32,13 @@ class Health:
         """Wakes the maintenance task."""
         self.failure_hooks: list[Callable[[], None]] = []
         """Called synchronously on failure, before `on_failed`."""
-        self._path = path
+        self.path = path
 
     def is_retryable(self, error: BaseException) -> bool:
         """Return whether the cause is transient and the write can be repeated."""
         # This includes a WAL index that cannot grow. The frames may then be in the WAL already, but they were not
         # acknowledged, and the retry overwrites them.
-        return errors.is_retryable(self._path, error)
+        return errors.is_retryable(self.path, error)
 
     def fail(self, error: BaseException) -> None:
         """Stop all writing and notify the driver, once."""
@@ -47,9 +47,9 @@ class Health:
         reported = error
         if isinstance(error, sqlite3.Error):
             name = getattr(error, "sqlite_errorname", "")
-            reported = StorageError(f"{self._path}: writing failed ({name}: {error})")
+            reported = StorageError(f"{self.path}: writing failed ({name}: {error})")
         elif isinstance(error, OSError):
-            reported = StorageError(f"{error.filename or self._path}: writing failed ({error.strerror})")
+            reported = StorageError(f"{error.filename or self.path}: writing failed ({error.strerror})")
         if reported is not error:
             reported.__cause__ = error
         self._end(reported)

@@ -443,9 +443,9 @@ WALS: dict[str, tuple[Callable[[Path], None], str]] = {
     "cut by a byte": (cut(0.999999), "it has .* bytes, and had .* at least"),
     "a bit in its header": (
         lambda folder: flip(folder / "paxoskv.db-wal", 17, 0),
-        "the header of paxoskv.db-wal is",
+        "the header of paxoskv.db-wal is|paxoskv.db-wal is damaged .its header",
     ),
-    "a bit eight frames before its last": (in_frame(-8), "frames can be read|damaged after frame"),
+    "a bit eight frames before its last": (in_frame(-8), r"paxoskv.db-wal is damaged .its frame \d+ is invalid"),
 }
 
 

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from paxoskv.storage import errors, rereading
+from paxoskv.storage import errors
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.database import checksum, meta_seal, schema
 from paxoskv.storage.database.buckets import Buckets, sum_of_keys
@@ -195,14 +195,5 @@ class RecordWriter:
                     walk.new_rows += ahead
                     walk.new_bytes += size * ahead // len(keys)
 
-        async def attempt() -> None:
-            try:
-                await self._queue.change(transact, pages=size // schema.PAGE_BYTES + 1)
-            except sqlite3.Error as error:
-                # This comes from a read. Unlike a failed write or sync, it is safe to repeat.
-                if errors.is_corrupt(error):
-                    raise errors.refusal_of_error(self._path, error) from error
-                raise
-
-        await rereading.confirm(self._path, [self._queue.connection], attempt)
+        await self._queue.change(transact, pages=size // schema.PAGE_BYTES + 1)
         self.transactions += 1

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import errors, health
+from paxoskv.storage import errors, health, rereading
 from paxoskv.storage.database import meta_seal, schema
 from paxoskv.storage.database.connection import Connection
 from paxoskv.storage.health import Health
@@ -99,6 +99,19 @@ class WriteQueue:
 
     async def change(self, function: Callable[[sqlite3.Connection], None], pages: int) -> int:
         """Like `execute`, for a function that commits one transaction on the connection's thread."""
+
+        async def attempt() -> int:
+            try:
+                return await self._change_once(function, pages)
+            except sqlite3.Error as error:
+                # This comes from a read. Unlike a failed write or sync, it is safe to repeat.
+                if errors.is_corrupt(error):
+                    raise errors.refusal_of_error(self._health.path, error) from error
+                raise
+
+        return await rereading.confirm(self._health.path, [self.connection], attempt)
+
+    async def _change_once(self, function: Callable[[sqlite3.Connection], None], pages: int) -> int:
         before = self.connection.raw.total_changes
         self._began = time.monotonic()
         try:

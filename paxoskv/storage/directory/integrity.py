@@ -1,8 +1,10 @@
 """Read-only verification of a database at startup: header, format, schema, identity, WAL and checksums."""
 
 import contextlib
+import os
 import sqlite3
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +15,12 @@ from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
 from paxoskv.storage.database import checksum, meta_seal, schema, totals
 from paxoskv.storage.database.schema import APPLICATION_ID, uri
-from paxoskv.storage.directory import formats, walfile
+from paxoskv.storage.directory import damaged_wal, formats, walfile
 from paxoskv.storage.errors import (
+    DamagedWal,
     NeedsNewerRelease,
     Unopenable,
+    Unusable,
     damaged,
     damaged_row,
     describe_key,
@@ -141,9 +145,13 @@ def check_content(
     pending = not ignores_wal and wal.exists() and wal.stat().st_size > 0
     flags = "mode=ro" if pending else "mode=ro&immutable=1"
     is_complete = False
+    meta: dict[str, Any] = {}
     try:
         # Read the index before SQLite rebuilds it.
         before = walfile.read_index(kept_index or index)
+    except OSError as error:
+        raise refusal_of_error(path, error) from error
+    try:
         if pending:
             # A killed process may not have synced its last commit, which the rebuilt index will include.
             fsync.sync_path(wal)
@@ -180,13 +188,51 @@ def check_content(
                     raise damaged(path, verdict.splitlines()[-1].strip())
                 _check_records(path, connection, totals.Totals.from_metadata(meta))
             return meta
-    except UnicodeDecodeError as error:
-        # SQLite's error message quotes corrupt bytes.
-        raise refusal(path, "is damaged (SQLite reported an error that is not valid UTF-8)") from error
-    except (OSError, sqlite3.Error, Damaged) as error:
-        refused = error if isinstance(error, Damaged) else refusal_of_error(path, error)
-        kind = Unopenable if isinstance(refused, Damaged) and not is_complete else type(refused)
-        raise kind(str(refused)) from error
+    except (UnicodeDecodeError, OSError, sqlite3.Error, Damaged, Unusable) as error:
+        if isinstance(error, UnicodeDecodeError):
+            # SQLite's error message quotes corrupt bytes.
+            refused = refusal(path, "is damaged (SQLite reported an error that is not valid UTF-8)")
+        else:
+            refused = error if isinstance(error, StorageError) else refusal_of_error(path, error)
+        if not is_complete and isinstance(refused, Damaged | Unusable):
+            refused = _judge_early_failure(path, refused, meta, kept_index or index, before, pending)
+        if refused is error:
+            raise
+        raise refused from error
+
+
+def _judge_early_failure(
+    path: Path, error: StorageError, meta: Mapping[str, Any], index: Path, before: walfile.Index | None, pending: bool
+) -> StorageError:
+    """Return the error for files that have failed a check before they were known to be complete.
+
+    They count as damaged only if no unfinished copy explains the failure. `meta` is empty if it could not be read.
+    """
+    wal = path.with_name(path.name + "-wal")
+    try:
+        if path.stat().st_size % schema.PAGE_BYTES == 0 and walfile.size(wal) >= meta.get("wal_bytes", 0):
+            found = damaged_wal.survey(wal, index, before) if pending else None
+            if found is not None and not found.may_be_unfinished_copy:
+                return DamagedWal(str(damaged(wal, found.finding)))
+            if isinstance(error, Damaged) and _has_all_pages(path, wal, before):
+                return error
+    except OSError as cause:
+        return refusal_of_error(path, cause)
+    return Unopenable(str(error)) if isinstance(error, Damaged) else error
+
+
+def _has_all_pages(path: Path, wal: Path, index: walfile.Index | None) -> bool:
+    """Whether the database and its WAL are complete and belong together, judged without the metadata."""
+    with path.open("rb") as file:
+        file.seek(-schema.PAGE_BYTES, os.SEEK_END)
+        # Some tools give a copy its full length first.
+        if not any(file.read()) or lacks_pages(path) or not wal.exists():
+            return False
+    if not walfile.size(wal):
+        return index is None or not index.frames  # A clean stop leaves an empty WAL.
+    if index is None or (log := walfile.read_log(wal)) is None or log.salt != index.salt:
+        return False
+    return 0 < index.frames == sum([frame.is_valid for frame in islice(log.read_frames(), index.frames)])
 
 
 def check_tables(path: Path, connection: sqlite3.Connection) -> None:

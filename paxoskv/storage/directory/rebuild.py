@@ -1,7 +1,7 @@
 """Replaces a damaged database with one in which every key has its row as last written, or a blank (H11, H12).
 
-1. Verify all that no peer can supply: the metadata and its seal, the WAL, the journal and the engine's own record. They
-   must be as recent as the mark says.
+1. Verify all that no peer can supply: the metadata and its seal, the journal and the engine's own record. They must be
+   as recent as the mark says. If the WAL is damaged, read them and the rows from a copy that `damaged_wal` has patched.
 2. Copy the rows that have valid checksums. Their keys and those of the lost rows must be all that were written.
 3. Compare the copy with the bucket sums. A row none of whose buckets adds up may be stale, and counts as lost.
 4. Store a blank at the ceiling for each lost row, and put the copy in the database's place.
@@ -27,7 +27,7 @@ from paxoskv.storage.database.buckets import Buckets, buckets_of, sum_of_keys
 from paxoskv.storage.database.row_copier import READ_ERRORS, RowCopier, open_damaged
 from paxoskv.storage.database.summary import Summary
 from paxoskv.storage.database.totals import ENGINE_KEY, Sum, Totals
-from paxoskv.storage.directory import datafile, integrity, lost_votes, rebuilds, recheck, walfile
+from paxoskv.storage.directory import damaged_wal, datafile, integrity, lost_votes, rebuilds, recheck, walfile
 from paxoskv.storage.directory.rebuilds import Rebuilt, Refused
 
 BLANKS_MAX = 10_000
@@ -59,21 +59,36 @@ def rebuild(directory: Path, evidence: str, now: float, report: Callable[[int], 
     rebuilds.undo_unfinished(directory)
     try:
         datafile.check_free_space(path)
-        meta = recheck.read_metadata(path)
-        _check_conditions(path, meta, evidence, now)
-        report(0)
-        with (
-            walfile.keeping_index(path),
-            contextlib.closing(open_damaged(path)) as source,
-            _new_database(path, source, meta) as target,
-        ):
-            rebuilt = _Rebuild(path, source, target, meta).run(now, report)
+        with _find_source(path, evidence) as (readable, meta):
+            _check_conditions(path, meta, evidence, now)
+            report(0)
+            with (
+                walfile.keeping_index(path),
+                contextlib.closing(open_damaged(readable)) as source,
+                _new_database(path, source, meta) as target,
+            ):
+                rebuilt = _Rebuild(path, source, target, meta).run(now, report)
         rebuilds.install(directory)
     except (OSError, *READ_ERRORS) as error:
         raise errors.refusal_of_error(directory / rebuilds.NEW_FILE, error) from error
     finally:
         rebuilds.undo_unfinished(directory)
     return rebuilt
+
+
+@contextlib.contextmanager
+def _find_source(path: Path, evidence: str) -> Iterator[tuple[Path, dict[str, Any]]]:
+    """Yield the file from which to read the rows, and its metadata."""
+    with contextlib.ExitStack() as cleanup:
+        try:
+            source = path, recheck.read_through_wal(path)
+        except (errors.DamagedWal, errors.Unopenable, errors.Unusable) as error:
+            # Only the mark can show that the copy's metadata is current. A start takes its number from an exact copy.
+            if lost_votes.writes_of(evidence) is None:
+                raise Refused(f"{errors.without_remedy(error)}, and its last write is unknown") from error
+            copy = cleanup.enter_context(damaged_wal.patched_copy(path, error, is_exact=False))
+            source = copy, recheck.read_from_copy(path, copy)
+        yield source
 
 
 def _check_conditions(path: Path, meta: Mapping[str, Any], evidence: str, now: float) -> None:

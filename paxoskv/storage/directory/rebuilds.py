@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import fsync
-from paxoskv.storage.directory import datafile
+from paxoskv.storage.directory import damaged_wal, datafile
 from paxoskv.storage.errors import refusal_of_error
 
 # Names in `Storage.metadata`.
@@ -73,6 +73,8 @@ def find_displaced(directory: Path) -> Path | None:
 def undo_unfinished(directory: Path) -> None:
     """Remove all traces of a rebuild that has not taken effect. Raises StorageError."""
     try:
+        if os.path.lexists(directory / damaged_wal.FILE):
+            (directory / damaged_wal.FILE).unlink()
         if not os.path.lexists(directory / NEW_FILE):
             return
         if (aside := find_displaced(directory)) is not None:

@@ -8,10 +8,12 @@ from typing import Any
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
+from paxoskv.storage.database import meta_seal
 from paxoskv.storage.database.disk_reader import CHUNK_BYTES, DiskReader
+from paxoskv.storage.database.row_copier import READ_ERRORS, open_damaged
 from paxoskv.storage.database.totals import Totals
-from paxoskv.storage.directory import datafile, integrity, lost_votes, walfile
-from paxoskv.storage.errors import read_failed, refusal, refusal_of_error
+from paxoskv.storage.directory import damaged_wal, datafile, integrity, lost_votes, walfile
+from paxoskv.storage.errors import DamagedWal, read_failed, refusal, refusal_of_error
 
 
 def check_from_disk(path: Path) -> int:
@@ -48,10 +50,33 @@ def count_commits(path: Path) -> int | None:
 
 
 def read_metadata(path: Path) -> dict[str, Any]:
-    """Verify the schema, the WAL and the `meta` rows of a damaged database, and return those without the bucket sums.
+    """Return the current `meta` rows of a damaged database, without the bucket sums.
 
     The caller holds the lock. Raises StorageError and OSError.
     """
+    try:
+        return read_through_wal(path)
+    except DamagedWal as error:
+        with damaged_wal.patched_copy(path, error, is_exact=True) as copy:
+            return read_from_copy(path, copy)
+
+
+def read_from_copy(path: Path, copy: Path) -> dict[str, Any]:
+    """Verify the schema and the `meta` rows in a patched copy of `path`, and return those. Raises StorageError."""
+    version = integrity.read_header_format(copy)
+    try:
+        with contextlib.closing(open_damaged(copy)) as connection:
+            integrity.check_tables(path, connection)
+            meta = integrity.read_meta(path, connection) | integrity.read_long_row(path, connection, meta_seal.ROW)
+    except READ_ERRORS as error:
+        raise refusal_of_error(path, error) from error
+    if meta["format"] != version:
+        raise refusal(path, f"is damaged (its header says format {version}, its metadata {meta['format']})")
+    return meta
+
+
+def read_through_wal(path: Path) -> dict[str, Any]:
+    """Like `read_metadata`, but fail unless SQLite can read the whole WAL."""
     integrity.read_header_format(path)
     with walfile.keeping_index(path) as index:
         # At this size, no record is read.

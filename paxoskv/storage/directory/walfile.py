@@ -15,8 +15,9 @@ import os
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 HEADER_BYTES: Final = 32
 FRAME_HEADER_BYTES: Final = 24
@@ -24,10 +25,28 @@ _MAGICS: Final = (0x377F0682, 0x377F0683)
 _VERSION: Final = 3_007_000
 _HEADER: Final = struct.Struct(">8I")
 _FRAME: Final = struct.Struct(">II8s")
+_SUM: Final = struct.Struct(">II")
 # sqlite.org/walformat.html, "The WAL-Index Header": native byte order, two copies.
-_INDEX: Final = struct.Struct("=III4xII8s8s2I")
+_INDEX: Final = struct.Struct("=III1x?2xII8s8s2I")
+_COPIED: Final = struct.Struct("=I")
+_INDEX_HEADER_BYTES: Final = 136
+_INDEX_BLOCK_BYTES: Final = 32768
+"""The first half of each block lists the pages of frames. In the first block, the header precedes that list."""
 _WORD: Final = 1 << 32
 _SECTOR_BYTES: Final = 512
+
+
+class Frame(NamedTuple):
+    """What a frame's header says, and whether that is true."""
+
+    offset: int
+    """Where the page's contents are in the WAL."""
+    page: int
+    is_current: bool
+    """Whether it has the WAL's salt. Other frames are damaged, or left from before the WAL restarted."""
+    ends_commit: bool
+    is_valid: bool
+    """Whether it is current, and its checksum follows from the one that is stored before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +56,25 @@ class Log:
     path: Path
     salt: bytes
     page_bytes: int
+    order: str
+    """The byte order in which checksums read the data, as `struct` writes it."""
+
+    def read_frames(self, skipped: int = 0) -> Iterator[Frame]:
+        """Verify each frame by itself, to the end of the file. Raises OSError."""
+        step = FRAME_HEADER_BYTES + self.page_bytes
+        with self.path.open("rb") as file:
+            # The file's header ends with a checksum, as each frame's does.
+            file.seek(HEADER_BYTES + skipped * step - (self.page_bytes if skipped else 0) - _SUM.size)
+            previous = file.read(_SUM.size)
+            file.seek(HEADER_BYTES + skipped * step)
+            while len(data := file.read(step)) == step:
+                page, pages_after_commit, salt = _FRAME.unpack_from(data)
+                stored, summed = data[_FRAME.size : FRAME_HEADER_BYTES], data[:8] + data[FRAME_HEADER_BYTES:]
+                is_current = salt == self.salt
+                is_valid = is_current and _sum(summed, self.order, *_SUM.unpack(previous)) == _SUM.unpack(stored)
+                offset = file.tell() - self.page_bytes
+                yield Frame(offset, page, is_current, is_current and pages_after_commit > 0, is_valid)
+                previous = stored
 
     def commits_beyond(self, frames: int, most: int) -> int:
         """Count commits with the current salt after the first `frames` frames, up to `most`."""
@@ -52,7 +90,8 @@ class Log:
                 _, pages_after_commit, salt = _FRAME.unpack(header)
                 # A header that spans two sectors can be torn, pairing the new salt with an old commit marker.
                 is_whole = offset % _SECTOR_BYTES <= _SECTOR_BYTES - _FRAME.size
-                found += is_whole and salt == self.salt and pages_after_commit > 0
+                if salt == self.salt and pages_after_commit > 0:
+                    found += is_whole or any([each.is_valid for each in islice(self.read_frames(offset // step), 1)])
                 offset += step
         return found
 
@@ -77,6 +116,10 @@ class Index:
     salt: bytes
     frames: int
     """The number of committed frames."""
+    copied: int
+    """The number of frames that a WAL checkpoint has copied into the database and synced."""
+    order: str
+    """As in `Log`."""
 
     def is_newer_than(self, salt: bytes) -> bool:
         """Return whether this index is for a later WAL than `salt`, whose first half counts restarts."""
@@ -84,9 +127,8 @@ class Index:
         return 0 < ahead % _WORD < _WORD // 2
 
 
-def _sum(data: bytes, order: str) -> tuple[int, int]:
+def _sum(data: bytes, order: str, first: int = 0, second: int = 0) -> tuple[int, int]:
     words = struct.unpack(f"{order}{len(data) // 4}I", data)
-    first = second = 0
     for even, odd in zip(words[::2], words[1::2], strict=True):
         first = (first + even + second) % _WORD
         second = (second + odd + first) % _WORD
@@ -110,24 +152,33 @@ def read_log(path: Path) -> Log | None:
     magic, version, page_bytes, _, _, _, *total = _HEADER.unpack(header)
     if magic not in _MAGICS or version != _VERSION:
         return None
-    if tuple(total) != _sum(header[:24], ">" if magic & 1 else "<"):
+    order = ">" if magic & 1 else "<"
+    if tuple(total) != _sum(header[:24], order):
         return None
-    return Log(path, header[16:24], page_bytes)
+    return Log(path, header[16:24], page_bytes, order)
 
 
 def read_index(path: Path) -> Index | None:
     """Return the index's header, or None if it is missing or torn. Raises OSError."""
     try:
         with path.open("rb") as file:
-            data = file.read(2 * _INDEX.size)
+            data = file.read(_INDEX_HEADER_BYTES)
     except FileNotFoundError:
         return None
-    if len(data) < 2 * _INDEX.size or data[: _INDEX.size] != data[_INDEX.size :]:
+    if len(data) < _INDEX_HEADER_BYTES or not data.startswith(2 * data[: _INDEX.size]):
         return None
-    version, _, _, frames, _, _, salt, *total = _INDEX.unpack_from(data)
+    version, _, _, is_big_endian, frames, _, _, salt, *total = _INDEX.unpack_from(data)
     if version != _VERSION or tuple(total) != _sum(data[: _INDEX.size - 8], "="):
         return None
-    return Index(salt, frames)
+    return Index(salt, frames, _COPIED.unpack_from(data, 2 * _INDEX.size)[0], ">" if is_big_endian else "<")
+
+
+def read_indexed_pages(path: Path, frames: int) -> list[int]:
+    """Return the page of each of the first frames, as far as the index lists them. They have no checksum."""
+    data = path.read_bytes() if frames else b""
+    blocks = range(0, len(data) - _INDEX_BLOCK_BYTES + 1, _INDEX_BLOCK_BYTES)
+    lists = b"".join([data[at : at + _INDEX_BLOCK_BYTES // 2] for at in blocks])
+    return list(memoryview(lists[_INDEX_HEADER_BYTES:]).cast("I")[:frames])
 
 
 @contextlib.contextmanager
