@@ -43,6 +43,12 @@ def test_released_directories_are_merged_and_left_unchanged(tmp_path, mode):
     assert fingerprint(tmp_path) == before
 
 
+def test_a_missing_directory_is_reported_by_its_node(tmp_path):
+    unpack_data("paxos", "clean", tmp_path)
+    result = run(None, "salvage", tmp_path / "node-2", tmp_path / "node-3", "--out", tmp_path / "out.backup")
+    assert "no usable data directory was given for node 1\n" in result.stderr
+
+
 def test_unusable_directories_are_refused_by_name(tmp_path):
     unpack_data("paxos", "killed", tmp_path / "ours")
     unpack_data("paxos", "clean", tmp_path / "theirs")

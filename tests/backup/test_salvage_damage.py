@@ -153,6 +153,12 @@ def test_damage_that_names_no_keys_makes_slots_uncertain_unless_a_majority_is_in
     assert nodes.salvage(1, 3)[2]["uncertain_slots"] == ALL_SLOTS
 
 
+def test_harmless_damage_that_names_no_keys_is_explained(tmp_path):
+    nodes = Nodes(tmp_path, "paxos")
+    nodes.damage_journal(1)
+    assert "keys that salvage cannot name, but" in nodes.run((1, 2, 3), "--skip-damaged").stderr
+
+
 def test_a_directory_that_has_lost_changes_cannot_bring_back_a_collected_key(tmp_path):
     nodes = Nodes(tmp_path, "paxos")
     for node in (1, 2):

@@ -4,12 +4,14 @@ import json
 import re
 import urllib.request
 
+from click.testing import CliRunner
 from harness.backups import run
 from harness.blanks import store_blank
 from harness.processes import running_cluster
 from harness.waiting import eventually
 
 import paxoskv.sync
+from paxoskv.cli import main
 from paxoskv.storage.directory import datafile
 from paxoskv.tools.local.launcher import http_address
 
@@ -26,7 +28,8 @@ def flip(cluster, node, key):
 
 
 def findings(cluster, **environment):
-    found = json.loads(run(cluster, "health", "--json", **environment).stdout)["findings"]
+    arguments = ["health", "--json", "--endpoints", cluster.endpoints[0], "--timeout", "30"]
+    found = json.loads(CliRunner().invoke(main, arguments, env=environment).stdout)["findings"]
     return {(each["kind"], each["node"]): each["message"] for each in found}
 
 
@@ -73,6 +76,7 @@ def test_health_names_a_blank_key_only_to_admins(tmp_path):
         shown = "secret\\x1b[2J\\xff" + "x" * 53 + "..."
         assert findings(cluster, **root)["keys-blank", 1] == f"node 1 cannot repair 1 key ({shown})"
         assert findings(cluster, **reader)["keys-blank", 1] == "node 1 cannot repair 1 key (see its log for the keys)"
+        assert "no quorum: 2 of 3 nodes available" in run(cluster, "health", code=3, **root).stdout
         assert "\x1b" not in (tmp_path / "node-1.log").read_text()
         cluster.start(2)
         eventually(lambda: not findings(cluster, **root), timeout_s=60)

@@ -367,6 +367,7 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
     # Imported here because it loads both engines.
     from paxoskv.backup.salvage import SKIP_DAMAGED
     from paxoskv.backup.salvage import salvage as salvage_directories
+    from paxoskv.server.monitoring.view import name_nodes
 
     try:
         result = run_until_sigterm(salvage_directories(directories, out, _Progress(), skip_damaged))
@@ -377,7 +378,7 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
     print_outdated(result)
     print_damage(result)
     if result.missing_nodes:
-        warn(f"no usable data directory was given for these nodes: {', '.join(map(str, result.missing_nodes))}")
+        warn(f"no usable data directory was given for {name_nodes(result.missing_nodes)}")
     is_unfinished = result.last_restore is not None and not result.last_restore.finished
     is_abandoned = result.last_restore is not None and result.last_restore.abandoned
     if is_abandoned:

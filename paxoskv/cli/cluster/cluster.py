@@ -227,8 +227,8 @@ def _restart_damaged(as_json: bool, local: launcher.LocalCluster, number: int) -
     ended = local.nodes[number]
     ended.wait()
     node = launcher.current_id(ended.config)
-    text = f"node {node} has found its files damaged, and restarts to rejoin under a new id; see {ended.log_path}"
-    _report(as_json, text, event="rejoining", node=node)
+    text = f"node {node} has found its files damaged, and restarts; see {ended.log_path} for how it recovers"
+    _report(as_json, text, event="restarting", node=node)
     local.start(number)
 
 

@@ -1,4 +1,4 @@
-"""`paxoskv health`: whether every slot has a quorum, what is wrong, and whether a node may be stopped."""
+"""`paxoskv health`: whether every key has a quorum, what is wrong, and whether a node may be stopped."""
 
 import asyncio
 import json
@@ -19,6 +19,7 @@ from paxoskv.core.errors import AuthenticationFailed, PaxosKVError
 from paxoskv.server.monitoring.findings import Finding
 from paxoskv.server.monitoring.health import Health, check_stop, judge
 from paxoskv.server.monitoring.survey import member_zones, view_of
+from paxoskv.server.monitoring.view import View
 from paxoskv.wire.vitals import BLANK_KEYS
 
 _KEY_BYTES_MAX: Final = 64
@@ -46,8 +47,8 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
     it, or if it is joining, is cut off from its peers, or has a full or hung disk. Broken links between working nodes
     lower the margin too, and so does a member that is catching up on writes that it has missed.
 
-    Exits with 3 unless a quorum for every slot is confirmed, with 1 if there is one but --strict or --without fails,
-    and otherwise with 0.
+    Exits with 3 unless a quorum for every key is confirmed, with 1 if there is one but --strict or --without fails,
+    and otherwise with 0. A node that cannot repair a blank key does not count towards that quorum.
 
     \b
     Examples:
@@ -66,7 +67,7 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
     view = view_of(given + discovered)
     verdict, zones = judge(view), member_zones(given + discovered)
     if any([each.kind == "keys-blank" for each in verdict.findings]):
-        verdict = asyncio.run(_name_blank_keys(verdict, endpoints, timeout))
+        verdict = asyncio.run(_name_blank_keys(verdict, view, endpoints, timeout))
     stop = None
     if without and view.reports:
         members = [Member(each.node, each.address or "", zone=zones.get(each.node, "")) for each in view.reports]
@@ -93,8 +94,11 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         raise SystemExit(ABSENT_OR_CONFLICT)
 
 
-async def _name_blank_keys(verdict: Health, endpoints: str, timeout: float) -> Health:
+async def _name_blank_keys(verdict: Health, view: View, endpoints: str, timeout: float) -> Health:
     """Add keys to the findings `keys-blank`. Nodes tell them only to admins."""
+    counts: dict[int | None, int] = {
+        each.node: each.condition.lasting_blanks for each in view.reports if each.condition
+    }
 
     async def name_keys(finding: Finding) -> Finding:
         if finding.kind != "keys-blank":
@@ -105,6 +109,8 @@ async def _name_blank_keys(verdict: Health, endpoints: str, timeout: float) -> H
         except PaxosKVError:
             keys = []
         names = [escaped(key[:_KEY_BYTES_MAX]) + "..." * (len(key) > _KEY_BYTES_MAX) for key in keys]
-        return replace(finding, message=f"{finding.message} ({', '.join(names) or 'see its log for the keys'})")
+        rest = counts[finding.node] - len(names)
+        listed = ", ".join(names) + (f" and {rest:,} more" if rest > 0 else "")
+        return replace(finding, message=f"{finding.message} ({listed if names else 'see its log for the keys'})")
 
     return replace(verdict, findings=await asyncio.gather(*map(name_keys, verdict.findings)))

@@ -104,7 +104,11 @@ def print_damage(result: Salvaged) -> None:
         if result.joined_log:
             warn(_describe_log(result.joined_log))
     elif any(each.has_unnamed for each in result.damaged_directories):
-        say("together, the directories hold every acknowledged write of the unknown keys", err=True)
+        say(
+            "the damage may have hit keys that salvage cannot name, but together the directories hold every "
+            "acknowledged write of those keys",
+            err=True,
+        )
 
 
 def _describe_log(log: JoinedLog) -> str:

@@ -69,7 +69,7 @@ async def clear_by_rebuilding(directory: DataDirectory, log: Log) -> None:
             return
         directory.delete(node_files.TICKET)
         directory.delete(lost_votes.FILE)
-        effect = "the other replicas repair the blank keys; check the disk"
+        effect = "each blank key is repaired once a majority of its replicas is up and intact; check the disk"
         log.warning("database rebuilt", kept_rows=rebuilt.kept, blanks=rebuilt.blanks, reason=evidence, effect=effect)
 
 

@@ -112,7 +112,8 @@ async def join(startup: Startup, ask: Ask, log: Log, wait_s: float = math.inf) -
         if is_damaged:
             # Not before the admission: without a majority there is none, and `salvage` needs these files.
             aside = directory.set_aside_damaged(damaged_files.name_for(disk))
-            log.warning("damaged files kept", path=aside, effect="they take up space; delete them once this node votes")
+            effect = "a salvage may need them; delete them once `paxoskv member list` shows all members as active"
+            log.warning("damaged files kept", path=aside, effect=effect)
     settings = _settings(startup, own, admission)
     if damaged is not None:
         settings = _succeeding(settings, damaged[1], (startup.given or startup).name)

@@ -1,4 +1,4 @@
-"""Turns a view of the cluster into a verdict: whether every slot has a quorum, with what margin, and what is wrong."""
+"""Turns a view of the cluster into a verdict: whether every key has a quorum, with what margin, and what is wrong."""
 
 from collections import Counter
 from collections.abc import Collection, Sequence
@@ -65,7 +65,9 @@ class Health(Struct, frozen=True):
 
     state: str
     quorum: bool
-    """Whether a quorum for every slot was confirmed."""
+    """Whether a quorum for every key was confirmed."""
+    slot_quorum: bool
+    """The same if blank keys are disregarded. The probes go by this, so that one key takes no node out of service."""
     tolerated_failures: int
     """How many more nodes may fail, whichever they are. Negative without a quorum."""
     summary: str
@@ -75,7 +77,7 @@ class Health(Struct, frozen=True):
     def serves(self, slots: Range) -> bool:
         """Whether these slots have a quorum."""
         working = {each.node for each in self.members if each.problem is None}
-        return self.quorum or spare_nodes(working, (slots.old, slots.new)) >= 0
+        return self.slot_quorum or spare_nodes(working, (slots.old, slots.new)) >= 0
 
 
 class StopCheck(Struct, frozen=True):
@@ -97,15 +99,23 @@ def judge(view: View) -> Health:
     spare = spare_nodes(voters, view.replica_sets) if view.reports else -1
     if spare > 0:
         spare = max(0, _spare_with_links(view, working))
-    is_unknown = spare < 0 and _may_have_quorum(view, reached)
+    has_slot_quorum = spare >= 0
+    # A blank does not vote, so a node that cannot repair one is no part of that key's quorum. If the other replicas are
+    # a majority without it, the fault lies with that node or its links, and they serve the key.
+    blank = view.with_lasting_blanks() if has_slot_quorum else set()
+    if blank and spare_nodes(voters - blank, view.replica_sets) < 0:
+        spare = -1  # Not lower, because it is unknown whether several nodes lack the same key.
+    is_unknown = spare < 0 and _may_have_quorum(view, reached, blank)
     # A read needs no space on the disk. In Raft mode it needs a leader, which full disks cannot elect.
     readers = voters | {
         each.node for each in reached if each.problem == DISK_PROBLEMS["full"] and not view.lacks_leader
     }
-    findings = list_findings(view, voters, readers, lacks_quorum=spare < 0 and not is_unknown)
+    findings = list_findings(view, voters, readers, lacks_quorum=not has_slot_quorum and not is_unknown)
     count = f"{len(working)} of {len(problems)} nodes available"
     if is_unknown:
         state, details = UNKNOWN, [_describe_unchecked(view)]
+    elif spare < 0 and has_slot_quorum:
+        state, details = NO_QUORUM, [count, f"{name_nodes(blank)} cannot get a quorum for blank keys"]
     elif spare < 0:
         state, details = (
             NO_QUORUM,
@@ -116,7 +126,7 @@ def judge(view: View) -> Health:
         details = [count, _describe_margin(view, working, spare), *_describe_findings(findings)]
     lagging = view.lagging()
     members = [_describe_member(view, each, problems[each.node], each.node in lagging) for each in view.reports]
-    return Health(state, spare >= 0, spare, f"{state}: {'; '.join(details)}", members, findings)
+    return Health(state, spare >= 0, has_slot_quorum, spare, f"{state}: {'; '.join(details)}", members, findings)
 
 
 def check_stop(view: View, nodes: Collection[int], must_return: bool = True) -> StopCheck:
@@ -208,14 +218,14 @@ def _spare_with_links(view: View, working: Collection[int]) -> int:
     return spare_connected_nodes(set(working) - view.unreliable(), broken, view.replica_sets, view.is_moving)
 
 
-def _may_have_quorum(view: View, reached: list[Report]) -> bool:
-    """Whether the nodes that could not be checked would make a quorum, if they work."""
+def _may_have_quorum(view: View, reached: list[Report], blank: set[int]) -> bool:
+    """Whether the nodes that could not be checked would make a quorum without those in `blank`, if they work."""
     if not view.reports:
         return True
     if not any([each.is_running for each in view.reports]):
         reached = list(view.reports)  # Only refused nodes have answered, and their links say nothing about the others.
     possible = _voters_among(reached) | {each.node for each in reached if each.state in UNCHECKED}
-    return spare_nodes(possible, view.replica_sets) >= 0
+    return spare_nodes(possible - blank, view.replica_sets) >= 0
 
 
 def _describe_unchecked(view: View) -> str:

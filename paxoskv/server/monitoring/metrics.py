@@ -119,7 +119,7 @@ class Scrape(Collector):
             yield scalar("disk_available_bytes", "Free space on the data directory's file system.", available)
 
     def _collect_cluster(self) -> Iterator[Metric]:
-        text = "Further node failures that every slot survives. Negative without a quorum."
+        text = "Further node failures that every slot survives. Negative if some key has no quorum."
         yield scalar("tolerated_failures", text, self.health.tolerated_failures)
         yield scalar("members", "Members of the cluster.", len(self.health.members))
         enabled = {(name,): name in self.status["features"] for name in self.status["capabilities"]}

@@ -2,7 +2,7 @@
 
 `check_node` is for load balancers. It passes while the node can serve any key, because a fault that all nodes share,
 such as one lost shard, would otherwise take all of them out of rotation. `check_cluster` passes only if the node can
-serve every key.
+serve every slot. Neither fails for blank keys.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ async def check_cluster(dispatcher: Dispatcher, health: Health) -> str | None:
     """Check that the node works, that every slot has a quorum and that no keys are missing."""
     if problem := _find_own_problem(dispatcher, health):
         return problem
-    if not health.quorum:
+    if not health.slot_quorum:
         return health.summary
     for each in health.findings:
         if each.kind == "restore-unfinished":
@@ -37,7 +37,7 @@ async def check_node(dispatcher: Dispatcher, health: Health) -> str | None:
     """Check that the node works, and that it can read some slot. A restore must be able to reach the node."""
     problem = _find_own_problem(dispatcher, health)
     # Replicas tend to fill their disks together. They still serve reads, and no other node would do better.
-    if problem and (health.quorum or problem != "disk full"):
+    if problem and (health.slot_quorum or problem != "disk full"):
         return problem
     current = dispatcher.cluster_map.in_force()
     served = {each.start for each in current.ranges if health.serves(each)}

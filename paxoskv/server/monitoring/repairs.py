@@ -57,7 +57,7 @@ class RepairWatch:
 
     def _record_damage(self, keys: Sequence[bytes]) -> None:
         context = self._context
-        effect = "the node writes them again, from memory or from the other replicas; check the disk"
+        effect = "the node writes them again, from memory or once an intact majority is up; check the disk"
         context.log.warning("damaged rows", count=len(keys), keys=_name(keys), path=context.data_path, effect=effect)
         self._rows += len(keys)
         context.vitals.damaged_rows += len(keys)

@@ -147,6 +147,10 @@ class View(Struct, frozen=True):
         named = {node for each in self.reports if each.condition for node in each.condition.differing}
         return {each.node for each in self.reports if each.node in named}
 
+    def with_lasting_blanks(self) -> set[int]:
+        """Return the members that cannot get a quorum to repair some of their blank keys."""
+        return {each.node for each in self.reports if each.condition and each.condition.lasting_blanks}
+
     def without_data(self) -> set[int]:
         """Return the members that are known to run without their latest data directory."""
         kinds = (peer_refusal.DIFFERENT_DISK, peer_refusal.LOST_VOTES)

@@ -102,7 +102,7 @@ def test_a_damaged_node_is_restarted_and_keeps_its_place_under_a_new_id(tmp_path
             file.write(b"q")
         with suppress(paxoskv.PaxosKVError), paxoskv.sync.connect(endpoints[2], discover=False, timeout=2) as kv:
             list(kv.scan())
-        assert "rejoin" in cluster.until("node 3 has found its files damaged")
+        assert "and restarts; see " in cluster.until("node 3 has found its files damaged")
         eventually(has_rejoined, interval_s=0.5)
     with running("--dir", str(folder)) as cluster:
         assert f"clients {endpoints[2]}" in cluster.until("node 4 ready")

@@ -46,7 +46,9 @@ def read_all(endpoints):
 def wait_until_repaired(cluster, node):
     data = cluster.config.node(node).data
     cluster.wait_ready(node)
-    assert 'event="database rebuilt"' in data.with_name(f"node-{node}.log").read_text()
+    log = data.with_name(f"node-{node}.log").read_text()
+    assert 'event="database rebuilt"' in log
+    assert "repaired once a majority" in log
     eventually(lambda: not list(data.glob("replaced-*")), timeout_s=60)
     assert (lost_votes.read(data), list(data.glob("damaged-*"))) == (None, [])
 

@@ -4,6 +4,7 @@ import itertools
 import json
 import random
 import time
+from unittest.mock import AsyncMock, MagicMock
 
 import msgspec
 import pytest
@@ -44,6 +45,38 @@ def problems(*reports):
 def test_the_weakest_replica_set_decides(up, spare):
     health = assess([report(node, up, [(1, 2, 3), (4, 5, 6)]) for node in up])
     assert (health.tolerated_failures, health.quorum) == (spare, spare >= 0)
+
+
+@pytest.mark.parametrize(
+    ("sets", "down", "blank", "state"),
+    [
+        ([(1, 2, 3)], (), (1,), "degraded"),  # The other two serve the key.
+        ([(1, 2, 3)], (), (1, 2), "no quorum"),
+        ([(1, 2, 3)], (), (1, 2, 3), "no quorum"),
+        ([(1, 2, 3)], (3,), (1,), "no quorum"),
+        ([(1, 2, 3, 4, 5)], (3,), (1,), "degraded"),
+        ([(1, 2, 3), (4, 5, 6)], (6,), (1,), "degraded"),
+        ([(1, 2, 3), (4, 5, 6)], (6,), (4,), "no quorum"),
+    ],
+)
+def test_a_node_with_lasting_blanks_counts_towards_no_quorum(sets, down, blank, state):
+    up = sorted(set().union(*sets).difference(down))
+    health = assess([report(node, up, sets, lasting_blanks=int(node in blank)) for node in up])
+    assert (health.state, health.quorum, health.slot_quorum) == (state, state == "degraded", True)
+    assert (health.tolerated_failures >= 0) == health.quorum
+    assert not any("replace it" in each.remedy for each in health.findings)
+
+
+@pytest.mark.parametrize(("count", "ending"), [(10, "k8, k9)"), (23, "k8, k9 and 13 more)")])
+def test_health_fails_for_blank_keys_and_counts_those_that_it_does_not_name(count, ending, monkeypatch):
+    statuses = [report(1, [2], lasting_blanks=count), report(2, [1])]
+    monkeypatch.setattr("paxoskv.cli.cluster.health.survey", AsyncMock(return_value=(statuses, [])))
+    monkeypatch.setattr("paxoskv.cli.cluster.health.connect", MagicMock())
+    monkeypatch.setattr("paxoskv.cli.cluster.health.call", AsyncMock(return_value=[b"k%d" % n for n in range(10)]))
+    result = CliRunner().invoke(main, ["health"])
+    assert result.exit_code == 3, result.output
+    assert ending in result.output
+    assert "no quorum: 2 of 3 nodes available; node 1 cannot get a quorum for blank keys" in result.output
 
 
 def test_nodes_that_answer_but_cannot_reach_each_other_are_no_quorum():

@@ -19,6 +19,7 @@ from paxoskv.storage.directory import rebuilds
 from paxoskv.wire.vitals import BLANK_KEYS
 from sim.system.faults import seen_by
 from sim.system.scripted import run
+from sim.system.test_damage_rejoin import mark
 from sim.system.test_stop_gate import check_that_they_stay, run_gated, terminate
 
 rules = Rules()
@@ -113,6 +114,7 @@ def test_keys_that_wait_for_a_stopped_node_are_counted_in_findings_and_named_on_
         assert ("keys-blank", 1) not in findings(stage)
         await asyncio.sleep(8)
         assert findings(stage)["keys-blank", 1] == f"node 1 cannot repair {len(KEYS)} keys"
+        assert seen_by(stage, 3).state == "no quorum"
         assert "secret" not in str([findings(stage), stage.server(1).node.status()])
         assert stage.log(1).count("keys stay blank") == 1
         named = await call(kv, BLANK_KEYS, None, list[bytes], node=1)
@@ -121,6 +123,7 @@ def test_keys_that_wait_for_a_stopped_node_are_counted_in_findings_and_named_on_
         await stage.start(2)
         await stage.until(lambda: list(findings(stage)) == [("disk-damaged", 1)], 15)
         assert stage.server(1).node.status()["engine"]["repaired_blanks"] == len(KEYS)
+        assert seen_by(stage, 3).quorum
 
     run(script)
 
@@ -138,7 +141,7 @@ def test_a_key_that_is_blank_on_two_nodes_takes_neither_out_of_service():
                 await kv.put(key, b"new")
             assert stage.now - began < 1
         health = seen_by(stage, 3)
-        assert (health.quorum, health.tolerated_failures) == (True, 0)
+        assert (health.state, health.quorum, health.tolerated_failures) == ("no quorum", False, -1)
         damaged = {(kind, node) for kind in ("keys-blank", "disk-damaged") for node in (1, 2)}
         # Node 3 has been without a quorum, and the blanks may hide a write that it has missed.
         assert set(findings(stage)) == damaged | {("node-lagging", 3)}
@@ -155,6 +158,31 @@ def test_a_key_that_is_blank_on_two_nodes_takes_neither_out_of_service():
             node.context.spawn(probe())
             await asyncio.sleep(1)
             assert results == [None, None]
+
+    run(script)
+
+
+def test_a_blank_beside_a_lost_disk_admits_a_rejoin_but_no_remedy_advises_one():
+    def remedies(stage):
+        return {each.kind: each.remedy for each in seen_by(stage, 3).findings}
+
+    async def script(stage, kv):
+        await store(stage, kv)
+        mark(stage.server(2))
+        await lose_rows(stage, [KEY], 1)
+        await asyncio.sleep(BLANK_S_MAX + 5)
+        assert "replace" not in remedies(stage)["node-down"]
+        assert all(word in remedies(stage)["keys-blank"] for word in ("overrides", "one lost disk", "salvage"))
+        for attempt in (partial(kv.put, KEY, b"new"), partial(kv.delete, KEY)):
+            with pytest.raises(PaxosKVError):
+                await attempt(timeout=3)
+        stage.server(2).start()
+        await stage.until(lambda: stage.cluster.map.move and "move-waiting" in remedies(stage), 90)
+        assert stage.cluster.map.move.joining == (4,)
+        assert "blank keys first" in remedies(stage)["move-waiting"]
+        assert "all members as active" in stage.log(2)
+        assert seen_by(stage, 3).state == "no quorum"
+        assert (await kv.get("other")).value == b"v"
 
     run(script)
 
