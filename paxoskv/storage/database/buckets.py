@@ -78,3 +78,23 @@ class Buckets:
     def differences(self, other: Buckets) -> set[int]:
         """Return the buckets whose sums differ."""
         return {index for index in range(COUNT) if (self._sums[index] - other._sums[index]) & _MASK}
+
+    def differs_only_by(self, other: Buckets, guards: Iterable[int]) -> bool:
+        """Whether rows with these keys, and any checksums, can make up the whole difference.
+
+        A bucket with only one of the keys shows that row's share, which is then taken out of its other buckets.
+        """
+        rest = [(own - theirs) & _MASK for own, theirs in zip(self._sums, other._sums, strict=True)]
+        members: list[set[int]] = [set() for _ in range(COUNT)]
+        for guard in guards:
+            for index in buckets_of(guard):
+                members[index].add(guard)
+        due = list(range(COUNT))
+        while due:
+            if len(members[single := due.pop()]) == 1:
+                [guard], share = members[single], rest[single]
+                for index in buckets_of(guard):
+                    rest[index] = (rest[index] - share) & _MASK
+                    members[index].remove(guard)
+                    due.append(index)
+        return not any(rest)

@@ -14,7 +14,7 @@ from paxoskv.storage.database import checksum, meta_seal, schema
 from paxoskv.storage.database.buckets import Buckets, sum_of_keys
 from paxoskv.storage.database.listing import SHORT_BYTES_MAX
 from paxoskv.storage.database.reserved import ReservedKeys
-from paxoskv.storage.database.summary import Summary, highest_promise
+from paxoskv.storage.database.summary import Summary, highest_promise, is_needed
 from paxoskv.storage.database.totals import ENGINE_KEY, Sum, Totals, Walk, read_checksums
 from paxoskv.storage.database.write_queue import WriteQueue
 
@@ -83,7 +83,7 @@ class RecordWriter:
     @property
     def lacks_summary(self) -> bool:
         """Whether a walk that reads all rows should summarize them."""
-        return self._summary is None and self._queue.meta["mode"] == "paxos"
+        return self._summary is None and is_needed(self._queue.meta)
 
     @contextlib.contextmanager
     def updating(self, walk: Walk) -> Iterator[None]:

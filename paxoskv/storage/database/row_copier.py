@@ -68,7 +68,10 @@ class RowCopier:
         """Whether a read that has failed during `copy` succeeds now. SQLite reports an I/O error as damage."""
         self._source.execute("PRAGMA shrink_memory")
         failed, self._failed = self._failed, []
-        return any(self._read(sql, *parameters) is not None for sql, parameters in failed)
+        if any(self._read(sql, *parameters) is not None for sql, parameters in failed):
+            return True
+        rows = (row for rowid in self._damaged_crcs for row in self._read(_ROW.format("="), rowid) or ())
+        return any(checksum.is_record(key, record, crc) for _, key, _, crc, record in rows)
 
     def _read(self, sql: str, *parameters: object) -> list[Any] | None:
         """Return None if the query hits damage."""

@@ -78,6 +78,12 @@ def can_repair_blanks(mode: str, membership: Membership, metadata: Mapping[str, 
     )
 
 
+def is_needed(meta: Mapping[str, Any]) -> bool:
+    """Whether a database may ever have blanks. Otherwise a summary would only add pages that can be damaged."""
+    metadata = schema.section(meta, schema.METADATA_PREFIX)
+    return meta["mode"] == "paxos" and count_replicas(Membership.from_metadata(meta), metadata) >= REPLICAS_MIN
+
+
 def allows_blanks(meta: Mapping[str, Any]) -> bool:
     """Whether a damaged row may become a blank in the database that has these `meta` rows."""
     metadata = schema.section(meta, schema.METADATA_PREFIX)

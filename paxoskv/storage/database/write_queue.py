@@ -138,8 +138,8 @@ class WriteQueue:
 
     async def delete_meta(self, names: Sequence[str]) -> None:
         """Delete rows of the `meta` table atomically. Call it only from a queued step."""
-        self.meta = {name: value for name, value in self.meta.items() if name not in names}
-        rows = meta_seal.seal(self.meta, {})
+        kept = {name: value for name, value in self.meta.items() if name not in names}
+        rows = meta_seal.seal(kept, {})
 
         def transact(database: sqlite3.Connection) -> None:
             database.execute("BEGIN IMMEDIATE")
@@ -148,7 +148,7 @@ class WriteQueue:
             database.commit()
 
         await self.change(transact, pages=1)
-        self.meta.update(rows)
+        self.meta = kept | rows
 
     def record_checkpoint(self, frames: int) -> None:
         """Reset the WAL size estimate after a checkpoint attempt that found `frames` frames (0 if unknown)."""

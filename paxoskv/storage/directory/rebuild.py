@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from paxoskv.core.blanks import encode_blank, promise_of
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import errors
+from paxoskv.storage import errors, rereading
 from paxoskv.storage.database import buckets, checksum, meta_seal, schema, seal, summary
 from paxoskv.storage.database.buckets import Buckets, buckets_of, sum_of_keys
 from paxoskv.storage.database.row_copier import READ_ERRORS, RowCopier, open_damaged
@@ -228,12 +228,17 @@ class _Rebuild:
 
     def _find_stale_rows(self, lost: set[bytes], written: Buckets) -> set[bytes]:
         """Return the copied keys for which no bucket vouches (H12)."""
-        wrong = self._add_up()[1].differences(written)
+        found = self._add_up()[1]
+        wrong = found.differences(written)
         if len(wrong) > WRONG_BUCKETS_MAX:
             raise Refused("so many rows are lost or stale that the others cannot be verified")
         # The engine's own record has a checksum in the totals.
         rows = self._target.execute("SELECT key, guard FROM records WHERE key > ?", (ENGINE_KEY,)) if wrong else ()
-        stale = {key for key, guard in rows if wrong.issuperset(buckets_of(guard))}
+        if found.differs_only_by(written, guards := set(checksum.of_keys(lost))):
+            # Only a row that has the same buckets as a lost one can be stale unnoticed.
+            stale = {key for key, guard in rows if guard in guards}
+        else:
+            stale = {key for key, guard in rows if wrong.issuperset(buckets_of(guard))}
         if wrong.difference(*map(buckets_of, checksum.of_keys(lost | stale))):
             raise Refused("a row that has since been deleted was not as it was written")
         for key in stale:
@@ -247,6 +252,7 @@ class _Rebuild:
         """Raise StorageError unless the reads that have failed still fail, on a device that answers others."""
         if not _is_readable(self._path):
             time.sleep(READ_ERROR_WAIT_S)
+        rereading.read_uncached(self._path, 0, schema.PAGE_BYTES)  # The metadata comes from the page cache.
         if self._copier.can_read_more():
             raise errors.read_failed(self._path, "reads give varying results")
         integrity.read_meta(self._path, self._source)

@@ -34,6 +34,8 @@ def check_from_disk(path: Path) -> int:
     totals = Totals.from_metadata(meta)
     if totals is None or totals.crcs is None:
         raise refusal(path, "has no totals of its records, so a lost write would not show")
+    if (writes := meta.get(meta_seal.WRITES, 0)) < (lost_votes.writes_of(lost_votes.read(path.parent) or "") or 0):
+        raise Damaged(f"the database ends at write {writes}")
     return datafile.read_journal(path, meta, is_read_only=True).last_id
 
 

@@ -13,7 +13,7 @@ import paxoskv.sync
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.server.lifecycle.run import EXIT_FAILED_COMMIT
 from paxoskv.storage.database import checksum, schema, summary
-from paxoskv.storage.directory import datafile, lost_votes
+from paxoskv.storage.directory import datafile, lost_votes, rebuilds
 
 VALUES = {b"key/%04d" % number: (b"value-%04d" % number).ljust(900, b".") for number in range(2000)}
 """More than the cache holds."""
@@ -109,3 +109,24 @@ def test_a_start_knows_the_number_of_replicas_before_it_has_a_map(tmp_path, repl
             return "record-repair" in meta["app/features"] and summary.allows_blanks(meta) == is_allowed
 
         eventually(has_decided, timeout_s=30)
+
+
+def test_nodes_that_cannot_rejoin_try_a_failed_rebuild_again(tmp_path):
+    with filled_cluster(tmp_path) as cluster:
+        obstacles = []
+        for node in (1, 2):
+            data, key = cluster.config.node(node).data, b"key/%04d" % (500 * node)
+            assert cluster.stop(node) == 0
+            with contextlib.closing(sqlite3.connect(data / datafile.FILE, isolation_level=None)) as database:
+                row = (checksum.of_record(key, bytes(20)), bytes(20), key)
+                database.execute("UPDATE records SET crc = ?, record = ? WHERE key = ?", row)
+            obstacles.append(data / rebuilds.NEW_FILE)
+            obstacles[-1].mkdir()  # Like a full disk or a read error, this fails the rebuild for a while.
+        logs = [tmp_path / f"node-{node}.log" for node in (1, 2)]
+        for node in (1, 2):
+            cluster.start(node)
+        eventually(lambda: all('event="database not rebuilt"' in log.read_text() for log in logs), timeout_s=30)
+        for obstacle in obstacles:
+            obstacle.rmdir()
+        eventually(lambda: all('event="database rebuilt"' in log.read_text() for log in logs), timeout_s=70)
+        assert read_all(cluster.endpoints) == VALUES

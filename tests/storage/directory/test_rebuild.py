@@ -212,7 +212,7 @@ async def test_blanks_need_paxos_mode_the_feature_and_three_replicas(sqlite_kit,
     await storage.write_records([(KEY, record_of(KEY, 7))])
     await storage.scrub(no_pause)
     assert summary.allows_blanks(storage.queue.meta) == is_allowed
-    assert storage._records.ceiling == (7 if mode == "paxos" else None)
+    assert storage._records.ceiling == (7 if mode == "paxos" and (nodes == 3 or is_allowed) else None)
 
 
 def test_the_checksum_of_a_long_row_always_takes_the_same_space():
