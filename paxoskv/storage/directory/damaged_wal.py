@@ -64,6 +64,8 @@ def survey(wal: Path, index_path: Path, index: walfile.Index | None) -> Survey |
         log = walfile.Log(wal, index.salt, PAGE_BYTES, index.order)
     if log is None or log.page_bytes != PAGE_BYTES:
         return None
+    if log.has_later_frames():
+        return None  # The valid frames are those of an earlier WAL.
     frames = list(log.read_frames())
     # The second frame is beyond the header's block, and any later WAL would have overwritten it.
     if has_bad_header and not any([frame.is_current for frame in frames[1:2]]):
@@ -76,6 +78,9 @@ def survey(wal: Path, index_path: Path, index: walfile.Index | None) -> Survey |
     bad = 0 if has_bad_header else next((number for number, frame in enumerate(frames, 1) if not frame.is_valid), None)
     if bad is None or (bad > indexed and log.commits_beyond(bad - 1, 2) < 2):
         return None  # The last commit may be torn.
+    ends = [number for number in current if number >= bad and frames[number - 1].ends_commit]
+    if bad > indexed and len(ends) == 2 and not frames[ends[0]].is_valid:
+        return None  # A start's commit may be torn too. It overwrites the beginning of a torn one, with the same salt.
     pages = walfile.read_indexed_pages(index_path, indexed)
     if not all([page and (page == frame.page or not frame.is_valid) for page, frame in zip(pages, frames)]):  # noqa: B905
         pages = []

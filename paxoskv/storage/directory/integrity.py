@@ -304,6 +304,8 @@ def _check_wal(
         raise refusal(path, f"is incomplete: {lost} ({frames} of {before.frames} frames can be read)")
     if before is not None and before.frames and before.is_newer_than(log.salt):
         raise refusal(path, f"is incomplete: {lost} (it is older than its index)")
+    if log.has_later_frames():
+        raise refusal(path, f"is incomplete: {lost} (its header is older than its frames)")
     if log.commits_beyond(frames, 2) == 2:
         raise refusal(path, f"is incomplete: {lost} (it is damaged after frame {frames})")
 

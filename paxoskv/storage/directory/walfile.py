@@ -1,11 +1,12 @@
 """Parses SQLite's WAL and WAL index, to detect lost commits after an unclean shutdown.
 
 SQLite silently drops all frames from the first bad checksum on. That is right for a torn commit, but also hides a WAL
-that is missing, truncated, corrupt or another database's. `integrity` uses three kinds of evidence:
+that is missing, truncated, corrupt or another database's. `integrity` uses four kinds of evidence:
 - The database records whether it was closed, and the minimum length of its WAL.
 - The index (`-shm`) survives a killed process and counts the committed frames. After a power cut it may be stale.
 - A commit starts only once the previous one is synced, so at most one is torn. Two commits after the last valid frame
   mean that a durable one is corrupt.
+- A frame with a later salt than the header's means that the header is stale.
 
 Corruption of the very last commit cannot be detected without a current index.
 """
@@ -34,6 +35,8 @@ _INDEX_BLOCK_BYTES: Final = 32768
 """The first half of each block lists the pages of frames. In the first block, the header precedes that list."""
 _WORD: Final = 1 << 32
 _SECTOR_BYTES: Final = 512
+_RESTARTS_MAX: Final = 16
+"""How far a frame's salt can be ahead of a stale header. It is small, because a WAL's first salt is random."""
 
 
 class Frame(NamedTuple):
@@ -94,6 +97,20 @@ class Log:
                     found += is_whole or any([each.is_valid for each in islice(self.read_frames(offset // step), 1)])
                 offset += step
         return found
+
+    def has_later_frames(self) -> bool:
+        """Whether a frame belongs to a later WAL. SQLite syncs a new header first, so that write has been lost."""
+        restarts = int.from_bytes(self.salt[:4], "big")
+        with self.path.open("rb", buffering=0) as file:
+            file.seek(HEADER_BYTES)
+            while len(header := file.read(_FRAME.size)) == _FRAME.size:
+                _, _, salt = _FRAME.unpack(header)
+                ahead = (int.from_bytes(salt[:4], "big") - restarts) % _WORD
+                # A restart also replaces the second half, which a flipped bit in the first does not.
+                if 0 < ahead <= _RESTARTS_MAX and salt[4:] != self.salt[4:]:
+                    return True
+                file.seek(FRAME_HEADER_BYTES - _FRAME.size + self.page_bytes, os.SEEK_CUR)
+        return False
 
     def pages(self) -> set[int]:
         """Return the numbers of the pages that have a frame with the current salt."""

@@ -5,6 +5,7 @@ import contextlib
 import random
 import sqlite3
 from collections import Counter
+from unittest import mock
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -50,8 +51,12 @@ class Killed(Store):
         await self.write(storage, {key + b"+": record_of(key, 4000) for key in KEYS[:40]} | {KEY: record_of(KEY, 5000)})
         if ending != "rows":
             await storage.remember_peer(3, "second")
-        if ending == "checkpoint":
+        if ending in ("checkpoint", "restart"):
             await storage.queue.submit(storage._maintenance.checkpoint_wal)
+        if ending == "restart":
+            self.earlier_wal, self.earlier_index = [(self.kit.folder / name).read_bytes() for name in (WAL, INDEX)]
+            for uuid in ("third", "fourth", "fifth"):
+                await storage.remember_peer(3, uuid)
         self.peers, self.writes = storage.peers, DataDirectory(self.kit.folder).count_writes(storage)
         await crash(self.kit, storage)
         self.files = {name: (self.kit.folder / name).read_bytes() for name in NAMES}
@@ -187,6 +192,41 @@ async def lose_the_header_beside_the_index_of_an_earlier_wal(killed):
     await killed.run()
     killed.damage(killed.flip(17), killed.earlier_index)
     assert killed.outcome() == "unmarked"
+    with mock.patch.object(walfile, "_RESTARTS_MAX", 0):  # As if the WAL had restarted many times since.
+        assert killed.outcome() == "unmarked"
+
+
+async def lose_the_write_that_restarts_the_wal(killed):
+    """The earlier WAL's header is back, and fits its last commits, which the present WAL has not overwritten yet."""
+    await killed.run("restart")
+    for index in (b"", killed.earlier_index):
+        killed.damage({0: killed.earlier_wal[:PAGE]}, index)
+        assert killed.outcome() == "unmarked"
+    killed.damage({0: killed.earlier_wal[:PAGE]})
+    assert killed.outcome() == 0, "a current index replaces the header"
+
+
+async def lose_that_write_when_few_earlier_frames_remain(killed):
+    """SQLite then sees an empty WAL, and no two commits fit the header."""
+    await killed.run()
+    killed.damage({0: killed.earlier_wal[:PAGE]}, b"")
+    assert killed.outcome() == "unmarked"
+
+
+async def tear_the_first_commit_twice(killed):
+    """A WAL without a valid commit keeps its salt, so the start's commit lies before the end of the torn one."""
+    await killed.fill()
+    storage = await killed.kit.open()
+    await killed.write(storage, {key: record_of(key, 3000) for key in KEYS})
+    await crash(killed.kit, storage)
+    killed.files = {name: (killed.kit.folder / name).read_bytes() for name in NAMES}
+    killed.writes = None
+    killed.damage(killed.flip(header_of(0) + 999), b"")
+    with mock.patch.object(sqlite, "WAL_EXTENT_BYTES", 0):  # The WAL is long enough already.
+        await crash(killed.kit, await killed.kit.open())
+    killed.files[WAL] = (killed.kit.folder / WAL).read_bytes()
+    killed.damage(killed.flip(header_of(0) + 999), b"")
+    assert killed.outcome() == "unmarked"
 
 
 async def zero_a_frame_that_the_database_has_too(killed):
@@ -220,6 +260,7 @@ async def truncate_a_damaged_wal(killed):
 
 WALS = "paxoskv.storage.directory.damaged_wal:"
 APPLY = WALS + "_apply_frames"
+CHECK_WAL = "paxoskv.storage.directory.integrity:_check_wal"
 MUTANTS = {
     Mutant("lost pages stay stale", "H11", APPLY, "page > 1 and is_exact", "False"): lose_the_last_write_of_metadata,
     Mutant("an unknown page is harmless", "H11", APPLY, "page is None and is_exact", "False"): (
@@ -236,6 +277,15 @@ MUTANTS = {
     ),
     Mutant("any index replaces the header", "H11", WALS + "survey", "frames[1:2]", "frames"): (
         lose_the_header_beside_the_index_of_an_earlier_wal
+    ),
+    Mutant("an earlier WAL is patched in", "H11", WALS + "survey", "log.has_later_frames()", "False"): (
+        lose_the_write_that_restarts_the_wal
+    ),
+    Mutant("a stale header passes", "H11", CHECK_WAL, "log.has_later_frames()", "False"): (
+        lose_that_write_when_few_earlier_frames_remain
+    ),
+    Mutant("two torn commits are damage", "V6", WALS + "survey", "len(ends) == 2", "False"): (
+        tear_the_first_commit_twice
     ),
     Mutant("a missing end is damage", "V6", WALS + "survey", "bad < number <= committed", "True"): (
         stop_a_copy_that_has_its_full_length
