@@ -65,7 +65,8 @@ def test_an_old_cluster_rolls_through_the_previous_release_without_an_error(rele
                     cluster.wait_ready(node)
                     wait_until_connected(cluster)
                     wait_for_progress()
-                wait_for_features(cluster, {*features.ALL} - {features.SCRIPT_RIGHTS, features.CHECKED_READS})
+                newer = {features.SCRIPT_RIGHTS, features.CHECKED_READS, features.RECORD_REPAIR}
+                wait_for_features(cluster, {*features.ALL} - newer)
             wait_for_features(cluster, features.ALL)  # Release 0.5.0 enables the first only at its first use.
         assert_keys(cluster, expected)
 

@@ -37,6 +37,7 @@ from paxoskv.wire.users import UserChange
 ANONYMOUS_CALLS = {"login", "member.resume-join", "member.rejoin"}
 NON_ADMIN_CALLS = {
     *ANONYMOUS_CALLS,
+    "blank-keys",
     "lock-queue",
     "map",
     "user.own-rights",
@@ -91,6 +92,7 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
         assert user.try_call(name).status == DENIED, name
     assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
     for name, request in (
+        ("blank-keys", None),
         (backup.FLOOR, None),
         (backup.HAS_TRANSACTIONS, None),
         (backup.OPEN_REPORT, None),
