@@ -67,9 +67,10 @@ def test_each_cited_label_is_defined():
 
 @pytest.fixture(scope="module")
 def rules_with_mutants():
-    """The rules that the mutants of the Paxos engine and of transactions break. The reference's do not count."""
+    """The rules that mutants of the Paxos engine, storage and transactions break. The reference's do not count."""
     rules = set()
-    for path, text in read_files("tests/harness/mutants.py", "tests/paxos/**/*.py", "tests/sim/**/*.py").items():
+    files = ("tests/harness/mutants.py", "tests/paxos/**/*.py", "tests/sim/**/*.py", "tests/storage/**/*.py")
+    for path, text in read_files(*files).items():
         if "reference" in path.name or not re.search(r"Mutant\(|catches\(", text):
             continue
         for call in [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)]:
