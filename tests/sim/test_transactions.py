@@ -67,7 +67,8 @@ def test_a_single_replica_may_repeat_an_accept_under_the_next_step():
     assert simulations.simulate(518).failure is None
 
 
-def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged():
+def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged(monkeypatch):
+    monkeypatch.setattr(run, "_BLANKS_SHARE", 0)  # Like damage, they are drawn only for the default mix.
     mixed, plain = run.Simulations("paxos", None, 300), run.Simulations("paxos", None, 300, transactions=False)
     changed = [seed for seed in range(50) if replace(mixed.configuration(seed), damage=0) != plain.configuration(seed)]
     assert 0 < len(changed) < 25
