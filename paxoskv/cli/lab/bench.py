@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import click
+from click.core import ParameterSource
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 from rich.text import Text
@@ -22,10 +23,11 @@ from paxoskv.cli.lab.workload import plan_of, workload_options
 from paxoskv.cli.params import Keyword
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.tools.load.children import Show
 from paxoskv.tools.load.plan import Outcome, Plan
-from paxoskv.tools.load.processes import Show
 from paxoskv.tools.load.processes import run as run_load
 from paxoskv.tools.load.transfers import read_total
+from paxoskv.tools.load.workers import WORKERS_MAX
 
 
 @click.command(short_help="Measure throughput and latency.")
@@ -40,12 +42,27 @@ from paxoskv.tools.load.transfers import read_total
 )
 @click.option(
     "--driver",
-    type=Keyword(["generator", "client", "client-each", "blocking"]),
+    type=Keyword(["generator", "client", "client-each", "blocking", "workers"]),
     default="generator",
     show_default=True,
     help="generator pipelines raw requests to measure server capacity. client runs tasks that share one Python client "
     "with default settings, like an application. client-each gives each task its own client and connections. "
-    "blocking runs threads that share one blocking client, and supports only --op put or incr in a closed loop.",
+    "blocking runs threads that share one blocking client. workers forks a process with its own blocking client for "
+    "each of --clients. The last two support only --op put or incr in a closed loop.",
+)
+@click.option(
+    "--workers",
+    type=click.IntRange(1, WORKERS_MAX),
+    metavar="N",
+    help="Fork N processes that each make one blocking call at a time, like Gunicorn or Celery workers, and also "
+    "report their CPU time per call. Short for --driver workers --clients N.",
+)
+@click.option(
+    "--pause",
+    type=Seconds(0, 3600),
+    metavar="SECONDS",
+    default=0.0,
+    help="Time that each worker waits between its calls, such as 50ms. Needs --workers.  [default: none]",
 )
 @click.option(
     "--retry-writes/--no-retry-writes",
@@ -72,6 +89,8 @@ def bench(
     endpoints: str,
     duration: float,
     driver: str,
+    workers: int | None,
+    pause: float,
     retry_writes: bool,
     transaction: bool,
     timeline: bool,
@@ -87,6 +106,7 @@ def bench(
     Examples:
         paxoskv bench                            # 256 clients write for 10 s
         paxoskv bench --driver client            # through the Python client
+        paxoskv bench --workers 64 --pause 50ms  # like a pre-fork web server
         paxoskv bench --read-ratio 0.9           # mostly reads
         paxoskv bench --rate 20000               # latency at 20,000 a second
         paxoskv bench --clients 96 --op incr --distribution one-key
@@ -99,9 +119,21 @@ def bench(
     Latency covers successful operations, including those still in flight at the end. The longest gap is the longest
     time without a success for one client, or for one process with --rate.
 
-    Exits with 3 if no operation succeeds, or if the final value of a one-key counter or the total after transfers is
-    wrong or unreadable.
+    Exits with 3 if no operation succeeds, if a load process dies, or if the final value of a one-key counter or the
+    total after transfers is wrong or unreadable.
     """
+    if workers:
+        if _is_given("clients") or (_is_given("driver") and driver != "workers"):
+            raise click.UsageError("--workers sets --driver and --clients; omit those")
+        driver, options["clients"] = "workers", workers
+    if driver == "workers":
+        if options["processes"] not in (1, options["clients"]):
+            raise click.UsageError("each worker is a process of its own; omit --processes")
+        if options["clients"] > WORKERS_MAX:
+            raise click.UsageError(f"--driver workers forks at most {WORKERS_MAX} processes; lower --clients")
+        options["processes"] = options["clients"]
+    elif pause:
+        raise click.UsageError("--pause applies only to workers; add --workers")
     if driver not in ("generator", "client") and options["route"]:
         raise click.UsageError("--route applies only to --driver generator and --driver client")
     plan = plan_of(list(map(str, parse_endpoints(endpoints))), duration, **options)
@@ -111,11 +143,12 @@ def bench(
         retry_writes=retry_writes,
         transaction=transaction,
         timeline=timeline,
+        pause_s=pause,
         route=plan.route if driver == "generator" else options["route"] or "key",
     )
-    if driver == "blocking" and (plan.rate or transaction or plan.op not in ("put", "incr")):
+    if driver in ("blocking", "workers") and (plan.rate or transaction or plan.op not in ("put", "incr")):
         raise click.UsageError(
-            "--driver blocking supports neither --rate, --transaction, --op rmw nor --op scan; use --driver client"
+            f"--driver {driver} supports neither --rate, --transaction, --op rmw nor --op scan; use --driver client"
         )
     if transaction:
         _check_transaction(plan)
@@ -146,6 +179,10 @@ def bench(
         raise SystemExit(DEFINITE_ERROR)
 
 
+def _is_given(option: str) -> bool:
+    return click.get_current_context().get_parameter_source(option) is ParameterSource.COMMANDLINE
+
+
 def _check_transaction(plan: Plan) -> None:
     if plan.driver == "generator":
         raise click.UsageError("--transaction needs the Python client; add --driver client")
@@ -167,7 +204,9 @@ def _progress(plan: Plan) -> Iterator[Show]:
     """Show a progress bar on terminals. With --timeline, also announce the start on standard error."""
     console = make_console(stderr=True)
     columns = (BarColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+    # Automatic refreshing needs a thread, and a process with threads cannot safely fork workers.
+    progress = Progress(*columns, console=console, auto_refresh=False, transient=True, disable=not console.is_terminal)
+    with progress:
         bar = progress.add_task("starting", total=plan.warmup_s + plan.duration_s)
         before = (time.monotonic(), 0)
         begun = False
@@ -178,7 +217,7 @@ def _progress(plan: Plan) -> Iterator[Show]:
             if begun:
                 speed = (operations - before[1]) / (now - before[0])
                 text = f"{speed:,.0f} operations/s" if operations else "warming up"
-                progress.update(bar, advance=now - before[0], description=text)
+                progress.update(bar, advance=now - before[0], description=text, refresh=True)
             elif plan.timeline:
                 click.echo("measuring", err=True)
             begun = True
@@ -209,6 +248,10 @@ def _total(plan: Plan) -> dict[str, Any]:
 def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
     operations = result["operations"]
     who = f"{plan.rate:,.0f} a second" if plan.rate else f"{plan.clients:,} clients"
+    who += f", {processes} process{'es' * (processes > 1)}"
+    if plan.driver == "workers":
+        who = f"{processes} worker{'s' * (processes > 1)}"
+        who += f" with pauses of {plan.pause_s * 1000:,.10g} ms" if plan.pause_s else ""
     written, read = ("inserts", "scans") if plan.op == "scan" else (f"{plan.op}s", "gets")
     if plan.transaction:
         written = f"two-key {written}"
@@ -217,7 +260,7 @@ def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
         what += f" and {100 * plan.read_ratio:g}% {read}"
     keys = "one key" if plan.distribution == "one-key" else f"{plan.keys:,} keys, {plan.distribution}"
     table = Table(show_header=False)
-    table.add_row("load", f"{who}, {processes} process{'es' * (processes > 1)}: {what}, {keys}")
+    table.add_row("load", f"{who}: {what}, {keys}")
     table.add_row("operations", f"{operations:,} in {result['duration_s']:,.1f} s")
     table.add_row("operations/s", f"{result['ops_per_s']:,.0f}")
     if "keys_per_scan" in result:
@@ -225,6 +268,8 @@ def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
     for name, key in (("p50", "p50_ms"), ("p90", "p90_ms"), ("p99", "p99_ms"), ("p99.9", "p999_ms"), ("max", "max_ms")):
         table.add_row(f"latency {name} (ms)", f"{result[key]:,.2f}")
     table.add_row("longest gap (ms)", f"{result['longest_gap_ms']:,.2f}")
+    if "client_cpu_us" in result:
+        table.add_row("client CPU per call (µs)", f"{result['client_cpu_us']:,.0f}")
     errors = ", ".join(f"{name} {count:,}" for name, count in result["errors"].items())
     table.add_row("errors", Text(errors, "red") if errors else Text("none"))
     for address, count in result["coordinators"].items():

@@ -6,7 +6,6 @@ import os
 import random
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final
 
 from paxoskv.client.client import Client, connect
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
@@ -14,12 +13,9 @@ from paxoskv.core.scan import prefix_end
 from paxoskv.tools.load.generator import OPEN_LOOP_IN_FLIGHT_MAX, OPEN_LOOP_TICK_S, Generator
 from paxoskv.tools.load.keys import Keys
 from paxoskv.tools.load.plan import Outcome, Plan
-from paxoskv.tools.load.timeline import Timeline
+from paxoskv.tools.load.recorder import PAUSE_AFTER_ERROR_S, Recorder
 from paxoskv.tools.load.transfers import AMOUNT_MAX, transfer
 from paxoskv.tools.load.values import Values
-
-# Prevents a busy loop when calls fail at once.
-PAUSE_AFTER_ERROR_S: Final = 0.005
 
 
 def _preferred_endpoints(plan: Plan) -> list[str | None]:
@@ -34,18 +30,14 @@ class Application:
     """One process's part of a load, with the interface of `Generator`."""
 
     def __init__(self, plan: Plan) -> None:
-        self.outcome = Outcome()
+        self._recorder = Recorder(plan)
+        self.outcome = self._recorder.outcome
         self._plan = plan
         self._rng = random.Random(plan.seed)
         self._keys = Keys(plan, self._rng)
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
         self._values = Values(0, self._rng)
         self._stop = asyncio.Event()
-        self._start = self._end = 0.0
-        """The measurement window."""
-        callers = 1 if plan.rate else plan.clients
-        self._succeeded_at = [0.0] * callers
-        self._gaps_s = [0.0] * callers
 
     def stop(self) -> None:
         """End the measurement now."""
@@ -78,55 +70,47 @@ class Application:
                 tasks.create_task(self._call(clients[caller % len(clients)], caller, time.perf_counter(), True))
 
     async def _measure(self, start_callers: Callable[[asyncio.TaskGroup], object]) -> None:
-        plan, outcome = self._plan, self.outcome
-        outcome.began_unix = time.time() + plan.warmup_s
-        outcome.timeline = Timeline() if plan.timeline else None
-        self._start = time.perf_counter() + plan.warmup_s
-        self._end = self._start + plan.duration_s
-        self._succeeded_at = [self._start] * len(self._gaps_s)
+        plan = self._plan
+        self._recorder.schedule_window(time.perf_counter())
         async with asyncio.TaskGroup() as tasks:
             start_callers(tasks)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stop.wait(), plan.warmup_s + plan.duration_s)
-            self._end = min(self._end, time.perf_counter())
-        outcome.seconds = max(self._end - self._start, 0.0)
-        gaps_s = [max(gap, self._end - last) for gap, last in zip(self._gaps_s, self._succeeded_at, strict=True)]
-        outcome.longest_gap_s = max(gaps_s)
-        if plan.timeline and not plan.rate:
-            outcome.gaps_s = gaps_s
+            self._recorder.close_window()
+        self._recorder.finish()
 
     async def _open_loop(self, tasks: asyncio.TaskGroup, clients: list[Client]) -> None:
         """Start calls on schedule. Latency counts from the scheduled time."""
         began, rate, started = time.perf_counter(), self._plan.rate, 0
         pending: set[asyncio.Task[None]] = set()
-        while (now := time.perf_counter()) < self._end:
+        while (now := time.perf_counter()) < self._recorder.end:
             due = int((now - began) * rate)
             admitted = min(due, started + OPEN_LOOP_IN_FLIGHT_MAX - len(pending))
             for number in range(started + 1, admitted + 1):
                 task = tasks.create_task(self._call(clients[number % len(clients)], 0, began + number / rate, False))
                 pending.add(task)
                 task.add_done_callback(pending.discard)
-            if admitted < due and now >= self._start:
+            if admitted < due and now >= self._recorder.start:
                 self.outcome.errors["not-sent"] += due - admitted
             started = due
             await asyncio.sleep(OPEN_LOOP_TICK_S)
 
     async def _call(self, kv: Client, caller: int, began: float, repeats: bool) -> None:
         """Make one call or, with `repeats`, one after another until the measurement ends."""
-        plan = self._plan
-        while began < self._end:
+        plan, recorder = self._plan, self._recorder
+        while began < recorder.end:
             is_read = self._rng.random() < plan.read_ratio
             is_increment = plan.op == "incr" and not (is_read or plan.transaction)
             try:
                 await (self._read(kv) if is_read else self._write(kv))
             except PaxosKVError as error:
                 self.outcome.unknown_increments += is_increment and not error.definite
-                self._record_error(error, began)
+                recorder.record_error(error, began)
                 await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                 began = time.perf_counter()
             else:
                 self.outcome.acknowledged_increments += is_increment
-                began = self._record_success(caller, began)
+                began = recorder.record_success(caller, began)
             if not repeats:
                 return
 
@@ -167,36 +151,3 @@ class Application:
             except ConditionFailed:
                 if time.perf_counter() > deadline:
                     raise
-
-    def _record_success(self, caller: int, began: float) -> float:
-        """Record a call that has just succeeded, and return the time."""
-        now, outcome = time.perf_counter(), self.outcome
-        if now < self._start:
-            return now
-        outcome.histogram.record(now - began)
-        if self._plan.rate:
-            self._note_by_start(began, now, True)
-        if now > self._end:
-            outcome.late += 1
-            return now
-        if (gap := now - self._succeeded_at[caller]) > self._gaps_s[caller]:
-            self._gaps_s[caller] = gap
-        self._succeeded_at[caller] = now
-        if outcome.timeline is not None:
-            outcome.timeline.note(now - self._start, True)
-        return now
-
-    def _note_by_start(self, began: float, now: float, succeeded: bool) -> None:
-        if self.outcome.timeline is not None and began >= self._start:
-            self.outcome.timeline.note_by_start(began - self._start, now - began, succeeded)
-
-    def _record_error(self, error: PaxosKVError, began: float) -> None:
-        now, outcome = time.perf_counter(), self.outcome
-        if now >= self._start:
-            outcome.errors[error.code] += 1
-            outcome.slowest_failure_s = max(outcome.slowest_failure_s, now - began)
-            outcome.unknown += not error.definite
-            if self._plan.rate:
-                self._note_by_start(began, now, False)
-            if outcome.timeline is not None and now <= self._end:
-                outcome.timeline.note(now - self._start, False)

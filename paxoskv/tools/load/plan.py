@@ -25,7 +25,8 @@ class Plan:
     scan_length: int = 100
     """Maximum keys per scan. Lengths are uniform from 1 to this value."""
     driver: str = "generator"
-    """generator, client (one shared Python client), client-each (one for each task) or blocking (threads)."""
+    """generator, client (one shared Python client), client-each (one for each task), blocking (threads) or workers
+    (a forked process for each client)."""
     route: str = "key"
     retry_writes: bool = True
     """The Python client's option of that name. The generator never retries."""
@@ -42,6 +43,8 @@ class Plan:
     parts: int = 1
     transaction: bool = False
     """Each write changes two keys atomically. The generator cannot do this."""
+    pause_s: float = 0.0
+    """Time from the end of a worker's call to the start of its next one."""
 
     @property
     def transfers(self) -> bool:
@@ -77,6 +80,8 @@ class Outcome:
     """How many keys those scans found."""
     gaps_s: list[float] = field(default_factory=list)
     """The longest gap of each client, if there is a timeline; none in an open loop."""
+    client_cpu_s: float = 0.0
+    """CPU time of all threads of the workers within the measurement window. Other drivers do not measure it."""
 
     @property
     def operations(self) -> int:
@@ -98,6 +103,7 @@ class Outcome:
         self.scans += other.scans
         self.scanned_keys += other.scanned_keys
         self.gaps_s += other.gaps_s
+        self.client_cpu_s += other.client_cpu_s
         self.began_unix = other.began_unix if not self.began_unix else min(self.began_unix, other.began_unix)
         if other.timeline is not None:
             self.timeline = self.timeline or Timeline()
@@ -123,6 +129,8 @@ class Outcome:
         }
         if self.acknowledged_increments:
             result["acknowledged_increments"] = self.acknowledged_increments
+        if self.client_cpu_s and self.operations:
+            result["client_cpu_us"] = round(self.client_cpu_s * 1e6 / self.operations, 1)
         if self.scans:
             result["keys_per_scan"] = round(self.scanned_keys / self.scans, 2)
         if self.timeline is not None:

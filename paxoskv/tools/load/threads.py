@@ -6,9 +6,9 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from paxoskv.client.blocking.client import BlockingClient, connect
-from paxoskv.core.errors import PaxosKVError
-from paxoskv.tools.load.application import PAUSE_AFTER_ERROR_S, Application
+from paxoskv.client.blocking.client import connect
+from paxoskv.tools.load.application import Application
+from paxoskv.tools.load.blocking_calls import BlockingCalls
 from paxoskv.tools.load.plan import Outcome, Plan
 
 
@@ -17,23 +17,22 @@ class ThreadedApplication(Application):
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
-        self._lock = threading.Lock()
-        """Guards the key sampler and the outcome."""
         self._released = threading.Event()
 
     async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
         plan = self._plan
         await self._prepare()
         kv = await asyncio.to_thread(connect, plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes)
+        calls = BlockingCalls(kv, plan, rng=self._rng, keys=self._keys, values=self._values, recorder=self._recorder)
         with kv, ThreadPoolExecutor(plan.clients) as pool:
             try:
                 # Starting a thread is slow while others compete for the GIL, so all start before the load.
-                threads = [pool.submit(self._call_repeatedly, kv, caller) for caller in range(plan.clients)]
+                threads = [pool.submit(self._call_repeatedly, calls, caller) for caller in range(plan.clients)]
                 await ready()
                 await self._measure(lambda tasks: tasks.create_task(self._release(threads)))
             finally:
                 # Threads cannot be cancelled, and the pool waits for them.
-                self._end = 0.0
+                self._recorder.end = 0.0
                 self._released.set()
         return self.outcome
 
@@ -42,27 +41,7 @@ class ThreadedApplication(Application):
         self._released.set()
         await asyncio.gather(*map(asyncio.wrap_future, threads))
 
-    def _call_repeatedly(self, kv: BlockingClient, caller: int) -> None:
-        plan, keys = self._plan, self._keys
+    def _call_repeatedly(self, calls: BlockingCalls, caller: int) -> None:
         self._released.wait()
-        while (began := time.perf_counter()) < self._end:
-            with self._lock:
-                is_read = self._rng.random() < plan.read_ratio
-                key = keys.names[keys.insert() if plan.distribution == "latest" and not is_read else keys.draw()]
-            is_increment = plan.op == "incr" and not is_read
-            try:
-                if is_read:
-                    kv.get(key)
-                elif is_increment:
-                    kv.incr(key)
-                else:
-                    kv.put(key, self._values.draw())
-            except PaxosKVError as error:
-                with self._lock:
-                    self.outcome.unknown_increments += is_increment and not error.definite
-                    self._record_error(error, began)
-                time.sleep(PAUSE_AFTER_ERROR_S)
-            else:
-                with self._lock:
-                    self.outcome.acknowledged_increments += is_increment
-                    self._record_success(caller, began)
+        while time.perf_counter() < self._recorder.end:
+            calls.make_call(caller)

@@ -227,7 +227,7 @@ def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
     assert re.fullmatch(r"out-of-limits: .*2000000.*1048576.*\n", result.stderr)
 
 
-@pytest.mark.parametrize("driver", ["client", "blocking"])
+@pytest.mark.parametrize("driver", ["client", "blocking", "workers"])
 def test_a_huge_value_is_refused_before_it_is_allocated(paxoskv, driver):
     result = paxoskv(*SHORT, "--driver", driver, "--value-size", str(10**12))
     assert result.stderr.startswith("out-of-limits: values of 1000000000000 bytes")
@@ -235,9 +235,10 @@ def test_a_huge_value_is_refused_before_it_is_allocated(paxoskv, driver):
 
 @pytest.mark.parametrize("option", [("--rate", "10"), ("--transaction",), ("--op", "rmw"), ("--op", "scan")])
 def test_the_blocking_driver_refuses_loads_that_it_cannot_make(paxoskv, option):
-    result = paxoskv(*SHORT, "--driver", "blocking", *option)
-    assert result.exit_code == 2
-    assert "use --driver client" in result.stderr
+    for driver in ("blocking", "workers"):
+        result = paxoskv(*SHORT, "--driver", driver, *option)
+        assert result.exit_code == 2
+        assert "use --driver client" in result.stderr
 
 
 @pytest.mark.parametrize(
