@@ -105,12 +105,13 @@ class Application:
                 await (self._read(kv) if is_read else self._write(kv))
             except PaxosKVError as error:
                 self.outcome.unknown_increments += is_increment and not error.definite
-                recorder.record_error(error, began)
+                recorder.record_error(error, began, time.perf_counter())
                 await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                 began = time.perf_counter()
             else:
                 self.outcome.acknowledged_increments += is_increment
-                began = recorder.record_success(caller, began)
+                recorder.record_success(caller, began, ended := time.perf_counter())
+                began = ended
             if not repeats:
                 return
 

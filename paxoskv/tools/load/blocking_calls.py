@@ -1,8 +1,9 @@
 """The calls that threads and pre-fork workers make on a blocking client."""
 
 import random
-import threading
 import time
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
 from paxoskv.core.errors import PaxosKVError
@@ -20,8 +21,31 @@ class Store(Protocol):
     def incr(self, key: bytes, /) -> object: ...
 
 
+@dataclass(slots=True)
+class Call:
+    """One call of a store's method and, once it is made, its times and error."""
+
+    method: Callable[..., object]
+    arguments: tuple[bytes, ...]
+    is_increment: bool = False
+    began: float = 0.0
+    ended: float = 0.0
+    error: PaxosKVError | None = None
+
+    def make(self) -> None:
+        """Make the call, and pause briefly if it fails."""
+        self.began = time.perf_counter()
+        try:
+            self.method(*self.arguments)
+        except PaxosKVError as error:
+            self.ended, self.error = time.perf_counter(), error.with_traceback(None)
+            time.sleep(PAUSE_AFTER_ERROR_S)
+        else:
+            self.ended = time.perf_counter()
+
+
 class BlockingCalls:
-    """Draws gets and puts or increments, makes them and records them. Threads may share it."""
+    """Draws gets and puts or increments, and records them once they are made. It is not thread-safe."""
 
     def __init__(
         self, store: Store, plan: Plan, *, rng: random.Random, keys: Keys, values: Values, recorder: Recorder
@@ -32,30 +56,23 @@ class BlockingCalls:
         self._keys = keys
         self._values = values
         self._recorder = recorder
-        self._lock = threading.Lock()
-        """Guards the key sampler and the recorder."""
 
-    def make_call(self, caller: int) -> None:
-        """Make one call, and pause briefly if it fails."""
-        plan, keys, recorder = self._plan, self._keys, self._recorder
-        began = time.perf_counter()
-        with self._lock:
-            is_read = self._rng.random() < plan.read_ratio
-            key = keys.names[keys.insert() if plan.distribution == "latest" and not is_read else keys.draw()]
-        is_increment = plan.op == "incr" and not is_read
-        try:
-            if is_read:
-                self._store.get(key)
-            elif is_increment:
-                self._store.incr(key)
-            else:
-                self._store.put(key, self._values.draw())
-        except PaxosKVError as error:
-            with self._lock:
-                recorder.outcome.unknown_increments += is_increment and not error.definite
-                recorder.record_error(error, began)
-            time.sleep(PAUSE_AFTER_ERROR_S)
+    def draw(self) -> Call:
+        """Choose the next operation, key and value."""
+        plan, keys = self._plan, self._keys
+        if self._rng.random() < plan.read_ratio:
+            return Call(self._store.get, (keys.names[keys.draw()],))
+        key = keys.names[keys.insert() if plan.distribution == "latest" else keys.draw()]
+        if plan.op == "incr":
+            return Call(self._store.incr, (key,), is_increment=True)
+        return Call(self._store.put, (key, self._values.draw()))
+
+    def record(self, caller: int, call: Call) -> None:
+        """Record a call that has been made."""
+        recorder = self._recorder
+        if call.error is None:
+            recorder.outcome.acknowledged_increments += call.is_increment
+            recorder.record_success(caller, call.began, call.ended)
         else:
-            with self._lock:
-                recorder.outcome.acknowledged_increments += is_increment
-                recorder.record_success(caller, began)
+            recorder.outcome.unknown_increments += call.is_increment and not call.error.definite
+            recorder.record_error(call.error, call.began, call.ended)

@@ -24,7 +24,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.tools.load.plan import Outcome, Plan
 
 PROGRESS_S: Final = 0.25
-REPORT_S: Final = 0.05
+REPORT_S: Final = 0.1
 """How often a busy child reports its progress and asks whether to stop."""
 ENDING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _READY: Final = "ready"

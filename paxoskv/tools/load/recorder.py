@@ -46,36 +46,35 @@ class Recorder:
             outcome.gaps_s = gaps_s
         return outcome
 
-    def record_success(self, caller: int, began: float) -> float:
-        """Record a call that has just succeeded, and return the time."""
-        now, outcome = time.perf_counter(), self.outcome
-        if now < self.start:
-            return now
-        outcome.histogram.record(now - began)
+    def record_success(self, caller: int, began: float, ended: float) -> None:
+        """Record a call that has succeeded."""
+        outcome = self.outcome
+        if ended < self.start:
+            return
+        outcome.histogram.record(ended - began)
         if self._plan.rate:
-            self._note_by_start(began, now, True)
-        if now > self.end:
+            self._note_by_start(began, ended, True)
+        if ended > self.end:
             outcome.late += 1
-            return now
-        if (gap := now - self._succeeded_at[caller]) > self._gaps_s[caller]:
+            return
+        if (gap := ended - self._succeeded_at[caller]) > self._gaps_s[caller]:
             self._gaps_s[caller] = gap
-        self._succeeded_at[caller] = now
+        self._succeeded_at[caller] = ended
         if outcome.timeline is not None:
-            outcome.timeline.note(now - self.start, True)
-        return now
+            outcome.timeline.note(ended - self.start, True)
 
-    def _note_by_start(self, began: float, now: float, succeeded: bool) -> None:
+    def _note_by_start(self, began: float, ended: float, succeeded: bool) -> None:
         if self.outcome.timeline is not None and began >= self.start:
-            self.outcome.timeline.note_by_start(began - self.start, now - began, succeeded)
+            self.outcome.timeline.note_by_start(began - self.start, ended - began, succeeded)
 
-    def record_error(self, error: PaxosKVError, began: float) -> None:
-        """Record a call that has just failed."""
-        now, outcome = time.perf_counter(), self.outcome
-        if now >= self.start:
+    def record_error(self, error: PaxosKVError, began: float, ended: float) -> None:
+        """Record a call that has failed."""
+        outcome = self.outcome
+        if ended >= self.start:
             outcome.errors[error.code] += 1
-            outcome.slowest_failure_s = max(outcome.slowest_failure_s, now - began)
+            outcome.slowest_failure_s = max(outcome.slowest_failure_s, ended - began)
             outcome.unknown += not error.definite
             if self._plan.rate:
-                self._note_by_start(began, now, False)
-            if outcome.timeline is not None and now <= self.end:
-                outcome.timeline.note(now - self.start, False)
+                self._note_by_start(began, ended, False)
+            if outcome.timeline is not None and ended <= self.end:
+                outcome.timeline.note(ended - self.start, False)

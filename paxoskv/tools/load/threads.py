@@ -17,6 +17,8 @@ class ThreadedApplication(Application):
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
+        self._lock = threading.Lock()
+        """Guards the key sampler and the outcome."""
         self._released = threading.Event()
 
     async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
@@ -44,4 +46,8 @@ class ThreadedApplication(Application):
     def _call_repeatedly(self, calls: BlockingCalls, caller: int) -> None:
         self._released.wait()
         while time.perf_counter() < self._recorder.end:
-            calls.make_call(caller)
+            with self._lock:
+                call = calls.draw()
+            call.make()
+            with self._lock:
+                calls.record(caller, call)

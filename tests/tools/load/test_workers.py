@@ -67,8 +67,9 @@ def test_workers_spread_their_first_calls_over_one_pause(world):
 
 
 def test_without_a_pause_calls_are_back_to_back(world):
-    assert measure(world, duration_s=0.5)["client_cpu_us"] == pytest.approx(CALL_CPU_S * 1e6)
-    assert world.calls == [0.0, 0.125, 0.25, 0.375]
+    found = measure(world, duration_s=100 * CALL_S)
+    assert world.calls == [number * CALL_S for number in range(100)]
+    assert (found["operations"], found["client_cpu_us"]) == (100, pytest.approx(CALL_CPU_S * 1e6))
 
 
 def test_failed_calls_are_counted_and_leave_no_cpu_time_per_call(world):
