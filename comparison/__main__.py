@@ -19,6 +19,7 @@ from paxoskv.tools.compare.scenario import Pace
 
 HERE: Final = Path(__file__).parent
 RESULTS: Final = HERE / "results" / "results.json"
+WORKERS_RESULTS: Final = RESULTS.with_name("workers.json")
 _QUICK_SCENARIOS: Final = ("clients", "throughput", "failure", "hot-key")
 PARTIAL, NOTHING, INTERRUPTED = 1, 3, 130
 
@@ -59,7 +60,7 @@ class Names(click.ParamType[tuple[str, ...]]):
     "--seconds",
     type=click.FloatRange(0.1),
     metavar="S",
-    help="Length of one sample.  [default: 3; 2 in the published run; 1 with --quick]",
+    help="Length of one sample.  [default: 3; 2 in the published run, or 1.5 for workers; 1 with --quick]",
 )
 @click.option("--minutes", type=click.FloatRange(0.0), metavar="M", help="Start no round after this time.")
 @click.option(
@@ -72,8 +73,8 @@ class Names(click.ParamType[tuple[str, ...]]):
 @click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
-    default=RESULTS,
-    help="File for the raw results. The report is written beside it.  [default: comparison/results/results.json]",
+    help="File for the raw results. The report is written beside it.  [default: comparison/results/results.json; "
+    "workers.json there with --scenario workers]",
 )
 @click.option("--render", is_flag=True, help="Only regenerate the report from --out.")
 @click.option("--predict", is_flag=True, help="Like --render, and add an extrapolation to larger clusters.")
@@ -87,7 +88,7 @@ def main(
     seconds: float | None,
     minutes: float | None,
     folder: Path,
-    out: Path,
+    out: Path | None,
     render: bool,
     predict: bool,
     resume: bool,
@@ -97,11 +98,12 @@ def main(
 
     Without --only, --scenario, --repeat and --quick, this is the published run, which repeats the README's figures
     until they are decided. It needs root. With the default --out, it updates the tables and charts of README.md and
-    docs/benchmarks.md.
+    docs/benchmarks.md. So does --scenario workers alone, which is published from a run of its own.
 
     \b
     Examples:
         python -m comparison                                  # the published run, two to five hours
+        python -m comparison --scenario workers               # the published workers, about eight minutes
         python -m comparison --repeat 3                       # every scenario, several hours
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
@@ -110,6 +112,8 @@ def main(
     Ctrl-C stops the nodes and keeps the results so far. Exits with 1 if some trials failed or were skipped, 3 if
     nothing was measured, and 130 if interrupted.
     """
+    only_workers = scenarios == (published.WORKERS,)
+    out = out or (WORKERS_RESULTS if only_workers else RESULTS)
     if render or predict:
         try:
             found = Results.load(out)
@@ -124,10 +128,11 @@ def main(
         raise click.UsageError("--again needs --resume and --scenario, and cannot be combined with --only")
     try:
         before = saved_defaults(out) if resume and out.exists() else new_defaults(quick)
-        if not (resume and out.exists()) and not (only or scenarios or repeat or quick):
-            before = _PUBLISHED
+        if not (resume and out.exists()) and not (only or repeat or quick) and (only_workers or not scenarios):
+            before = _PUBLISHED_WORKERS if only_workers else _PUBLISHED
         names = scenarios or before.scenarios
-        is_published = before.is_published and not (only or repeat) and set(names) <= set(published.SCENARIOS)
+        parts = published.parts_of(before.scenarios)
+        is_published = before.is_published and not (only or repeat) and set(names) <= {each.scenario for each in parts}
         plan = Plan(
             [SYSTEMS[name] for name in only or before.systems],
             [SCENARIOS[name] for name in SCENARIOS if name in names],
@@ -136,7 +141,7 @@ def main(
             folder.absolute(),
             minutes=minutes,
             exhaustive=bool(only) or before.exhaustive,
-            parts=published.PARTS if is_published else (),
+            parts=parts if is_published else (),
         )
         interrupted = False
         with interrupt_on_sigterm():
@@ -167,6 +172,13 @@ class Defaults(NamedTuple):
 
 _PUBLISHED: Final = Defaults(
     published.SYSTEMS, published.SCENARIOS, published.ROUNDS, Pace(published.SECONDS), is_published=True
+)
+_PUBLISHED_WORKERS: Final = Defaults(
+    published.WORKERS_PART.systems,
+    [published.WORKERS],
+    published.WORKERS_PART.rounds,
+    Pace(published.WORKERS_SECONDS),
+    is_published=True,
 )
 
 
@@ -208,10 +220,19 @@ def _say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
+def load_published() -> tuple[Results, Results | None]:
+    """Return the results of the published run, and those of the workers if there are any. Raises ValueError."""
+    main_run = Results.load(RESULTS)
+    if not headline.is_publishable(main_run):
+        raise ValueError(f"{RESULTS} is not from the published run; restore it, and run with --render")
+    workers = Results.load(WORKERS_RESULTS) if WORKERS_RESULTS.exists() else None
+    return main_run, workers if workers and headline.is_publishable(workers) else None
+
+
 def _write(found: Results, out: Path) -> None:
-    if out.resolve() == RESULTS.resolve() and headline.is_publishable(found):
+    if out.resolve() in (RESULTS.resolve(), WORKERS_RESULTS.resolve()) and headline.is_publishable(found):
         try:
-            headline.write(found, HERE.parent)
+            headline.write(*load_published(), HERE.parent)
         except ValueError as error:
             raise click.ClickException(str(error)) from None
         click.echo(f"updated {headline.README}, {headline.BENCHMARKS} and the charts", err=True)

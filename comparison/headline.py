@@ -1,5 +1,6 @@
 """Writes the published run's tables into the README and docs/benchmarks.md, between their markers, and its charts."""
 
+import itertools
 import operator
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -14,11 +15,18 @@ from paxoskv.tools.compare import runner
 from paxoskv.tools.compare.report import conclusion, content, verdict
 from paxoskv.tools.compare.report.conclusion import Line
 from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenarios import workers as workers_scenario
 from paxoskv.tools.compare.tables import Cell, count_of, format_number
 
 README: Final = "README.md"
 BENCHMARKS: Final = "docs/benchmarks.md"
 _RAW_RESULTS: Final = Path("../comparison/results/results.json")
+_WORKERS_FIGURES: Final = {
+    "ops_per_s": "Calls per second",
+    "p99_ms": "p99, ms",
+    "server_cpu_us": "Nodes' CPU per call, µs",
+    "client_cpu_us": "Clients' CPU per call, µs",
+}
 _OUTCOME_WORDS: Final = {"wins": "ahead of", "ties": "level with", "loses": "behind", "undecided": "undecided against"}
 _LEADER_ONLY: Final = "\N{DAGGER}"
 
@@ -28,9 +36,9 @@ def is_publishable(results: Results) -> bool:
     return bool(results.about["options"].get("published")) and PAXOS in results.about["systems"]
 
 
-def write(results: Results, repository: Path) -> None:
+def write(results: Results, workers: Results | None, repository: Path) -> None:
     """Replace the generated parts of both pages, and the charts. Raises ValueError if a marker is missing."""
-    for page, by_name in blocks(results).items():
+    for page, by_name in blocks(results, workers).items():
         text = (repository / page).read_text(encoding="utf-8")
         for name, block in by_name.items():
             before, start, rest = text.partition(f"<!-- {name} -->\n")
@@ -44,10 +52,10 @@ def write(results: Results, repository: Path) -> None:
         (repository / name).write_text(chart, encoding="utf-8")
 
 
-def blocks(results: Results) -> dict[str, dict[str, str]]:
-    """Return the generated text, by page and marker."""
+def blocks(results: Results, workers: Results | None) -> dict[str, dict[str, str]]:
+    """Return the generated text, by page and marker. `workers` is the separate run of that scenario."""
     return {
-        README: {"overview": _overview(results)},
+        README: {"overview": _overview(results, workers)},
         BENCHMARKS: {
             "conclusion": _conclusion(results),
             "timeouts": _timeouts(results),
@@ -57,24 +65,39 @@ def blocks(results: Results) -> dict[str, dict[str, str]]:
             "regions": _regions(results),
             "scale-out": _scale_out(results),
             "others": _other_systems(results),
+            "workers": _workers(workers) if workers else "Not measured.",
             "run": _describe_run(results),
             "fault-list": _describe_faults(),
         },
     }
 
 
-def _overview(results: Results) -> str:
+def _overview(results: Results, workers: Results | None) -> str:
     """Return a table that needs no key: each figure has its unit, and the outcomes are words."""
+    rows, rounds = _overview_rows(results, published.OVERVIEW)
+    remark = ""
+    if workers:
+        more_rows, more_rounds = _overview_rows(workers, published.WORKERS_OVERVIEW)
+        rows += more_rows
+        if more_rows:
+            conditions = _describe_conditions(workers, more_rounds, LEADER_ETCD)
+            remark = f"\n*The rows for workers are from a run of their own: {conditions}.*"
+    head = ["", "paxoskv's Python client", "Verdict for Paxos mode", "Paxos mode", "Raft mode", "etcd, Go client"]
+    table = report.table(head, rows, text_columns=3)
+    return _captioned(results, table, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms under faults") + remark
+
+
+def _overview_rows(results: Results, wanted: Iterable[Row]) -> tuple[list[list[str]], list[int]]:
+    """Return the cells of the rows that were measured, and the number of rounds behind each comparison."""
     rows, rounds = [], []
-    for row in published.OVERVIEW:
+    for row in wanted:
         if line := row.line(results):
             unit = " ms" if row.figure.better == "lower" else ""
             medians = [line.main.paxos, *[each and each.rival for each in line.against]]
             cells = ["not measured" if each is None else format_number(each) + unit for each in medians]
-            rows.append([row.figure.title, _describe_outcomes(line), *cells])
+            rows.append([row.figure.title, row.client, _describe_outcomes(line), *cells])
             rounds += [each.rounds for each in line.against if each]
-    table = report.table(["", "Verdict for Paxos mode", "Paxos mode", "Raft mode", "etcd"], rows, text_columns=2)
-    return _captioned(results, table, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms under faults")
+    return rows, rounds
 
 
 def _describe_outcomes(line: Line) -> str:
@@ -270,14 +293,45 @@ def _other_systems(results: Results) -> str:
     return _captioned(results, report.table(head, rows, text_columns=3), _rounds(results, columns))
 
 
-def _describe_run(results: Results) -> str:
+def _workers(results: Results) -> str:
+    """Return a table for each figure, and the conditions of the run."""
+    titles, pauses_ms = published.WORKERS_TITLES, (0, workers_scenario.PAUSE_MS)
+    tables, rounds = [], []
+    for key, heading in _WORKERS_FIGURES.items():
+        rows = []
+        for pause_ms, op, count in itertools.product(pauses_ms, workers_scenario.OPERATIONS, workers_scenario.COUNTS):
+            if pause_ms and key == "ops_per_s":  # That rate mostly shows the length of the pauses.
+                continue
+            title = f"{count_of(count, 'worker')}, {op}s{', with pauses' if pause_ms else ''}"
+            row = published.workers_row(title, count, op, pause_ms, key)
+            medians = [each.removesuffix(_LEADER_ONLY) for each in _medians(results, row, [[name] for name in titles])]
+            rows.append([title, *medians, _advantages(row.line(results))[1]])
+            rounds += _rounds(results, [row])
+        tables.append(report.table([heading, *titles.values(), "Advantage over etcd's Go client"], rows))
+    if not any(rounds):
+        return "Not measured."
+    versions = {name: each for system in results.about["systems"].values() for name, each in system["versions"].items()}
+    others = ", ".join(f"{name} {each}" for name, each in versions.items() if name not in ("paxoskv", "etcd"))
+    caption = (
+        f"*{_describe_conditions(results, rounds, LEADER_ETCD)}. Samples last {results.about['options']['seconds']:g} "
+        f"s, on Python {results.about['machine']['python']}. Other versions: {others}.* "
+        f"The [raw results]({_RAW_RESULTS.with_name('workers.json')}) have every trial, and the commit."
+    )
+    return "\n\n".join([*tables, caption, *_caveats(results, [published.WORKERS])])
+
+
+def _caveats(results: Results, scenarios: Iterable[str]) -> list[str]:
     # A failed load process reports several lines of its log. The raw results keep them.
     problems = [re.sub(r"\{.*\} / ", "", each) for each in content.problems(results)]
     caveats = [*content.warnings(results), *problems, *_describe_past_failures(results)]
-    caveats += [f"`{name}`: {text}" for name in published.SCENARIOS for text in content.failed_calls(results, name)]
+    caveats += [f"`{name}`: {text}" for name in scenarios for text in content.failed_calls(results, name)]
+    return [f"> {' '.join(each.split())}" for each in caveats]
+
+
+def _describe_run(results: Results) -> str:
     source = f"The [raw results]({_RAW_RESULTS}) have every trial, and the commit that was measured."
     run = f"{content.describe_run(results, names_build=False)} {source}"
-    parts = [*[f"> {' '.join(each.split())}" for each in caveats], run, _describe_spread(results), verdict.RULE]
+    parts = [*_caveats(results, published.SCENARIOS), run, _describe_spread(results), verdict.RULE]
     return "\n\n".join(filter(None, parts))
 
 
@@ -317,17 +371,22 @@ def _captioned(results: Results, table: str, rounds: Iterable[int], remark: str 
     """Add a line that names the versions, the machine and the rounds that were measured."""
     if not (counts := set(rounds) - {0}):
         return "Not measured."
-    machine = results.about["machine"]
-    etcd = f"; etcd {_version(results, ETCD)}" if "etcd" in table and ETCD in results.about["systems"] else ""
-    count = " to ".join(map(str, sorted({min(counts), max(counts)})))
     legend = (
         f" {_LEADER_ONLY} Its clients call only the leader, which did better than calling all members."
         if _LEADER_ONLY in table
         else ""
     )
+    return f"{table}\n\n*{_describe_conditions(results, counts, ETCD if 'etcd' in table else '', remark)}.{legend}*"
+
+
+def _describe_conditions(results: Results, rounds: Iterable[int], etcd: str, remark: str = "") -> str:
+    """Name the versions, the machine and the rounds. `etcd` is the system that has etcd's version, if that matters."""
+    machine, counts = results.about["machine"], set(rounds) - {0}
+    etcd_version = f"; etcd {_version(results, etcd)}" if etcd in results.about["systems"] else ""
+    count = " to ".join(map(str, sorted({min(counts), max(counts)})))
     return (
-        f"{table}\n\n*paxoskv {_version(results, PAXOS)}, compiled{etcd}{remark}; "
-        f"{count_of(machine['processors'], 'shared core')}, {machine['model']}; medians of {count} rounds.{legend}*"
+        f"paxoskv {_version(results, PAXOS)}, compiled{etcd_version}{remark}; "
+        f"{count_of(machine['processors'], 'shared core')}, {machine['model']}; medians of {count} rounds"
     )
 
 

@@ -1,5 +1,8 @@
 """Installs the other systems and builds their load processes."""
 
+import dataclasses
+import importlib.metadata
+import json
 import os
 import shutil
 import subprocess
@@ -103,6 +106,19 @@ def go_load_command(system: str, load: Load, endpoints: Sequence[str]) -> list[s
     """Return the Go load generator's command line."""
     command = [str(BUILD / "load"), "--system", system, "--endpoints", ",".join(endpoints)]
     return [*command, "--processes", str(load.processes), *load.options()]
+
+
+def python_versions(*packages: str) -> dict[str, str]:
+    """Return the versions of packages that the extra `compare` installs. Raises Missing."""
+    try:
+        return {name: importlib.metadata.version(name) for name in packages}
+    except importlib.metadata.PackageNotFoundError as error:
+        raise Missing(f"{error.name} is not installed; run pip install -e '.[compare]'") from None
+
+
+def python_workers_command(module: str, load: Load, address: str) -> list[str]:
+    """Return the command line of pre-fork workers that use another system's Python client."""
+    return [sys.executable, "-P", str(driver("workers_load.py")), module, address, json.dumps(dataclasses.asdict(load))]
 
 
 def driver(name: str) -> Path:

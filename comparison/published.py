@@ -1,5 +1,6 @@
 """What the published run measures: exactly the rows that docs/benchmarks.md and the README show."""
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from comparison.scenarios import host_faults, large_values, processes, workloads
@@ -9,6 +10,7 @@ from paxoskv.tools.compare.report import conclusion
 from paxoskv.tools.compare.report.conclusion import Figure, Line
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Part
+from paxoskv.tools.compare.scenarios import workers
 
 SECONDS: Final = 2.0
 ROUNDS: Final = 5
@@ -43,15 +45,17 @@ class Row(NamedTuple):
     etcd: tuple[str, ...] = (ETCD, LEADER_ETCD)
     others: tuple[str, ...] = ()
     """Further systems, which get a cell but no comparison."""
+    client: str = ""
+    """How paxoskv is called, for the README."""
 
     @property
     def systems(self) -> tuple[str, ...]:
         """All systems on which the figure is measured."""
         return (*self.paxos, *self.raft, *self.etcd, *self.others)
 
-    def titled(self, title: str) -> Row:
+    def titled(self, title: str, client: str = "") -> Row:
         """Return the same row under another title."""
-        return self._replace(figure=self.figure._replace(title=title))
+        return self._replace(figure=self.figure._replace(title=title), client=client)
 
     def line(self, results: Results) -> Line | None:
         """Compare Paxos mode with Raft mode and etcd."""
@@ -104,14 +108,15 @@ CONCLUSION: Final = (
     _EXPIRE.titled("Small changes to large values: calls/s"),
 )
 _UNCACHED: Final = Row(Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}))
+_TASKS: Final = "asyncio, 256 tasks in 4 processes"
 OVERVIEW: Final = (
-    CONCLUSION[0].titled("Pause in writes when a node freezes"),
-    CONCLUSION[1].titled("Write latency (p99) when one node is throttled"),
-    OVERWRITES.titled("Overwrites per second"),
-    _READS.titled("Reads per second"),
-    _TRANSACTIONS.titled("Two-key transactions per second"),
-    _UNCACHED.titled("Overwrites per second if the keys exceed the cache"),
-    _EXPIRE.titled("TTL changes per second on 256 KiB values"),
+    CONCLUSION[0].titled("Pause in writes when a node freezes", "asyncio, 500 writes/s"),
+    CONCLUSION[1].titled("Write latency (p99) when one node is throttled", "asyncio, 500 writes/s"),
+    OVERWRITES.titled("Overwrites per second", _TASKS),
+    _READS.titled("Reads per second", _TASKS),
+    _TRANSACTIONS.titled("Two-key transactions per second", "asyncio, 64 tasks in 4 processes"),
+    _UNCACHED.titled("Overwrites per second if the keys exceed the cache", _TASKS),
+    _EXPIRE.titled("TTL changes per second on 256 KiB values", "asyncio, 16 tasks"),
 )
 """The README's table. It repeats rows of `CONCLUSION` and `SPEED`, including the losses."""
 SPEED: Final = (
@@ -193,6 +198,37 @@ PARTS: Final = (
 )
 SCENARIOS: Final = tuple(dict.fromkeys(each.scenario for each in PARTS))
 SYSTEMS: Final = tuple(dict.fromkeys(system for each in PARTS for system in each.systems))
+
+# The scenario `workers` is published from a short run of its own, with its own file of results. It can therefore be
+# measured again after a change to the client, without the hours that the other scenarios take.
+WORKERS: Final = workers.Workers.name
+WORKERS_SECONDS: Final = 1.5
+WORKERS_TITLES: Final = {
+    PAXOS: "Paxos mode",
+    RAFT: "Raft mode",
+    LEADER_ETCD: "etcd, Go client",
+    "pyetcd": "etcd, Python client",
+    "redis-py": "Redis, redis-py",
+}
+WORKERS_PART: Final = Part(WORKERS, tuple(WORKERS_TITLES), OTHER_ROUNDS, {})
+
+
+def workers_row(title: str, count: int, op: str, pause_ms: int = 0, key: str = "ops_per_s") -> Row:
+    """Return one figure of the scenario `workers`. etcd's Go client is the rival, because it is the faster one."""
+    figure = Figure(title, WORKERS, workers.point_of(count, op, pause_ms), key)
+    return Row(figure, etcd=(LEADER_ETCD,), others=("pyetcd", "redis-py"), client=f"blocking, {count} processes")
+
+
+WORKERS_OVERVIEW: Final = (
+    workers_row("Overwrites per second from pre-fork workers", 64, "put"),
+    workers_row("Reads per second from pre-fork workers", 64, "get"),
+)
+"""The last rows of the README's table."""
+
+
+def parts_of(scenarios: Sequence[str]) -> Sequence[Part]:
+    """Return the plan of the published run that began with these scenarios."""
+    return (WORKERS_PART,) if list(scenarios) == [WORKERS] else PARTS
 
 
 def further_round(results: Results) -> list[Part]:

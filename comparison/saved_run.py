@@ -93,7 +93,7 @@ def _forget_unfinished_further_rounds(results: Results) -> None:
     """A further round is not resumed. If its figure is still undecided, the run starts a new one."""
     planned = {
         runner.name_trial(part.scenario, system, repeat)
-        for part in published.PARTS
+        for part in published.parts_of(results.about["options"]["scenarios"])
         for system in part.systems
         for repeat in range(part.rounds)
     }

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from comparison.systems.etcd import Etcd, KeepaliveEtcd, LeaderEtcd, TunedEtcd
+from comparison.systems.etcd import Etcd, KeepaliveEtcd, LeaderEtcd, PythonEtcd, TunedEtcd
 from comparison.systems.gryadka import Gryadka
 from comparison.systems.paxoskv import (
     CompiledFollowerRaft,
@@ -16,7 +16,7 @@ from comparison.systems.paxoskv import (
     ThreadedLeaderless,
 )
 from comparison.systems.pysyncobj import PySyncObj
-from comparison.systems.redis import Redis
+from comparison.systems.redis import PythonRedis, Redis
 from comparison.systems.zookeeper import ZooKeeper
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.system import System
@@ -34,12 +34,14 @@ _KINDS: Final[tuple[type[System], ...]] = (
     Raft,
     Etcd,
     LeaderEtcd,
+    PythonEtcd,
     KeepaliveEtcd,
     TunedEtcd,
     ZooKeeper,
     Gryadka,
     PySyncObj,
     Redis,
+    PythonRedis,
     ThreadedLeaderless,
     CompiledLeaderless,
     CompiledRaft,

@@ -1,4 +1,4 @@
-"""etcd 3.5 or later where it can be had, driven by its own Go client."""
+"""etcd 3.5 or later where it can be had, driven by its own Go client or by a Python client."""
 
 import contextlib
 import json
@@ -10,7 +10,14 @@ import urllib.request
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 
-from comparison.install import apt, go_driver, go_load_command, unpack_from_debian
+from comparison.install import (
+    apt,
+    go_driver,
+    go_load_command,
+    python_versions,
+    python_workers_command,
+    unpack_from_debian,
+)
 from paxoskv.raft.context import Timing
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing, output
@@ -155,7 +162,7 @@ class LeaderEtcd(Etcd):
 
     name = "etcd-leader"
     title = "etcd, leader only"
-    scenarios = frozenset({"clients", "processes", "transfer", "workloads"})
+    scenarios = frozenset({"clients", "processes", "transfer", "workers", "workloads"})
     quick = False
 
     def configuration(self) -> dict[str, Any]:
@@ -165,6 +172,25 @@ class LeaderEtcd(Etcd):
         leader = self.require_leader()
         is_free = leader in numbers and not load.through_all_nodes
         return super().load_command(load, [leader] if leader and is_free else numbers)
+
+
+class PythonEtcd(LeaderEtcd):
+    """Workers call the leader through etcd-sdk-python, a maintained fork of python-etcd3. Go preloads the keys."""
+
+    name = "pyetcd"
+    title = "etcd, Python client"
+    client = "etcd-sdk-python (gRPC)"
+    scenarios = frozenset({"workers"})
+    fits_other_scenarios = False
+
+    def install(self) -> dict[str, str]:
+        client = python_versions("etcd-sdk-python", "grpcio", "protobuf")
+        return {"etcd": super().install()["etcd"], **client}
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        if load.driver != "workers":
+            return super().load_command(load, numbers)
+        return python_workers_command("pyetcd", load, self.endpoints([self.require_leader() or numbers[0]]))
 
 
 class KeepaliveEtcd(Etcd):

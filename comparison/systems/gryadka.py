@@ -24,7 +24,7 @@ class Gryadka(System):
     reads = "linearizable (an identity write)"
     client = "its proposer, inside the load process (Node.js)"
     scenarios = frozenset({"clients", "hot-key", "failure", "wide-area"})
-    lacks = frozenset({"open-loop", "client-each", "insert", "scan", "rmw", "transaction"})
+    lacks = frozenset({"open-loop", "client-each", "workers", "insert", "scan", "rmw", "transaction"})
 
     def install(self) -> dict[str, str]:
         found = redis.version()

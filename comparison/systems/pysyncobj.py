@@ -35,7 +35,7 @@ class PySyncObj(System):
     election_s = (0.4, 1.4)
     syncs = False
     scenarios = frozenset({"clients", "hot-key", "failure"})
-    lacks = frozenset({"open-loop", "client-each", "insert", "scan", "rmw", "transaction"})
+    lacks = frozenset({"open-loop", "client-each", "workers", "insert", "scan", "rmw", "transaction"})
 
     def install(self) -> dict[str, str]:
         if importlib.util.find_spec("pysyncobj") is None:

@@ -1,13 +1,14 @@
 """One unreplicated Redis server that syncs every write, as a reference."""
 
+import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from comparison.install import apt, go_driver, go_load_command
+from comparison.install import apt, go_driver, go_load_command, python_versions, python_workers_command
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
-from paxoskv.tools.compare.processes import output
+from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout, System
 from paxoskv.tools.local.launcher import free_ports
 
@@ -57,3 +58,25 @@ class Redis(System):
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         return go_load_command("redis", load, [f"127.0.0.1:{self.port}"])
+
+
+class PythonRedis(Redis):
+    """Workers call it through redis-py. Go preloads the keys."""
+
+    name = "redis-py"
+    title = "Redis (one node), redis-py"
+    client = "redis-py"
+    scenarios = frozenset({"workers"})
+    fits_other_scenarios = False
+    quick = False
+
+    def install(self) -> dict[str, str]:
+        client = {"redis-py": python_versions("redis")["redis"]}
+        with contextlib.suppress(Missing):  # redis-py uses this parser if it is installed.
+            client |= python_versions("hiredis")
+        return {"redis": super().install()["redis"], **client}
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        if load.driver != "workers":
+            return super().load_command(load, numbers)
+        return python_workers_command("redis", load, f"127.0.0.1:{self.port}")

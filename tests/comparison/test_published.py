@@ -55,6 +55,8 @@ def prepared(kind, hot_rates):
             if rate is None:
                 raise LoadFailed("a node crashed")
             figures = dict.fromkeys(("p50_ms", "ops_per_busiest_cpu_s", "server_cpu_us"), 1)
+            if load.driver == "workers":
+                figures |= {"p99_ms": load.clients, "client_cpu_us": 70 + 1000 * load.pause_s}
             return figures | {"ops_per_s": rate, "errors": {}, "total": {"correct": True}}
 
     return Prepared
@@ -128,6 +130,7 @@ def checkout(tmp_path, monkeypatch):
         shutil.copy(REPOSITORY / page, root / page)
     monkeypatch.setattr(command, "HERE", root / "comparison")
     monkeypatch.setattr(command, "RESULTS", tmp_path / "out.json")
+    monkeypatch.setattr(command, "WORKERS_RESULTS", tmp_path / "workers.json")
     return root
 
 
@@ -142,8 +145,9 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
     for row in published.ROWS:
         assert all(len(row.figure.by_round(results, [system])) >= row.rounds for system in row.systems), row
     readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
-    assert "when a node freezes | ahead of both | 30 ms | 150 ms | 120 ms |" in readme
-    assert "| Reads per second | level with Raft mode, ahead of etcd | 200 | 200 | 100 |" in readme
+    assert "when a node freezes | asyncio, 500 writes/s | ahead of both | 30 ms | 150 ms | 120 ms |" in readme
+    reads = "| Reads per second | asyncio, 256 tasks in 4 processes |"
+    assert f"{reads} level with Raft mode, ahead of etcd | 200 | 200 | 100 |" in readme
     assert "| **wins** | A node freezes: outage, ms | 30 | 150 | 120 | 5.00 | 4.00 |" in benchmarks
     assert "|  | All nodes write one key: writes/s | 50 | 200 | 80 | 0.25 | 0.62 |" in benchmarks
     assert "reads/s | 200 | 200 | 100 | 1.00 | 2.00, wins |" in benchmarks, "etcd has its better routing"
@@ -156,6 +160,37 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
         assert "Raft mode" in "".join(ElementTree.parse(checkout / charts.FOLDER / f"{name}.svg").getroot().itertext())
     run([], "--render")
     assert [(checkout / page).read_text() for page in PAGES] == pages
+
+
+def test_workers_are_published_from_their_own_run_and_change_no_other_figure(run, checkout, tmp_path, monkeypatch):
+    shutil.copy(REPOSITORY / "comparison/results/results.json", tmp_path / "out.json")
+    main_run = run([], "--render")[1]
+    before = [(checkout / page).read_text() for page in PAGES]
+    assert "pre-fork workers |" not in before[0]
+    describe = machine.describe
+    monkeypatch.setattr(machine, "describe", lambda folder: describe(folder) | {"model": "another processor"})
+    places = ["--dir", str(tmp_path), "--scenario", "workers"]
+    assert CliRunner().invoke(command.main, [*places, "--minutes", "0"]).exit_code == command.NOTHING
+    assert CliRunner().invoke(command.main, [*places, "--resume"], catch_exceptions=False).exit_code == 0
+
+    assert len(Results.load(tmp_path / "workers.json").records) == 12 * 5 * published.OTHER_ROUNDS
+    assert Results.load(tmp_path / "out.json") == main_run
+    readme, benchmarks = after = [(checkout / page).read_text() for page in PAGES]
+    for old, new in zip(before, after, strict=True):
+        assert set(old.splitlines()) - set(new.splitlines()) <= {"Not measured."}
+    assert "workers | blocking, 64 processes | level with Raft mode, ahead of etcd | 200 | 200 | 100 |" in readme
+    assert "| 64 workers, gets | 200 | 200 | 100 | 1 | 1 | 2.00, wins |" in benchmarks
+    assert "| 8 workers, puts, with pauses | 120 | 120 | 120 | 120 | 120 | 1.00, ties |" in benchmarks
+    assert all("another processor; medians of 3 rounds" in page for page in after)
+    assert "> The machine was busy" in benchmarks
+    run([], "--render")
+    assert [(checkout / page).read_text() for page in PAGES] == after
+
+
+def test_the_published_run_does_not_take_workers_into_its_own_results(run):
+    before = only_hot_key(run, [50] * 5)[1]
+    code, after = run([], "--resume", "--scenario", "workers")
+    assert (code, after.about) == (click.UsageError.exit_code, before.about)
 
 
 def test_a_failed_trial_is_repeated_and_the_page_says_so(run, checkout):

@@ -1,7 +1,7 @@
 // A load generator for etcd, ZooKeeper and Redis with their own Go clients, which measures what `paxoskv bench` measures.
 //
-// Each client is a goroutine with one operation outstanding. It prints one JSON object with the keys of
-// `paxoskv bench --json`. A client whose operation fails goes to the next node, as paxoskv's clients do.
+// Each client is a goroutine, or a process (workers.go), with one operation outstanding. It prints one JSON object with
+// the keys of `paxoskv bench --json`. A client whose operation fails goes to the next node, as paxoskv's clients do.
 package main
 
 import (
@@ -23,7 +23,7 @@ import (
 var (
 	system       = flag.String("system", "etcd", "etcd, zookeeper or redis")
 	endpoints    = flag.String("endpoints", "127.0.0.1:2379", "client addresses, separated by commas")
-	driver       = flag.String("driver", "generator", "generator, client, client-each or blocking, as in paxoskv bench")
+	driver       = flag.String("driver", "generator", "generator, client, client-each, blocking or workers, as in paxoskv bench")
 	clients      = flag.Int("clients", 256, "each has one operation outstanding; not with --rate")
 	processes    = flag.Int("processes", 1, "with --driver client, the number of client objects, each with its own connections")
 	duration     = flag.Float64("duration", 5, "seconds to measure")
@@ -127,41 +127,55 @@ func main() {
 	if transfers() {
 		this.value = "0"
 	}
-	if !*noLoad && *distribution != "one-key" {
+	if !*noLoad && *distribution != "one-key" && !isWorker() {
 		this.fill()
 	}
 	this.draw = newDrawing()
 	bins := int((*duration+*timeout+1)/binSeconds) + 1
 	this.succeeded, this.failed = make([]int64, bins), make([]int64, bins)
 	this.slowest, this.failedDue = make([]float64, bins), make([]int64, bins)
-	var tallies []*tally
+	switch {
+	case isWorker():
+		this.work()
+	case *driver == "workers":
+		this.report(this.measureWorkers())
+	default:
+		fmt.Fprintln(os.Stderr, "measuring")
+		this.report(this.measure(time.Now()))
+	}
+}
+
+// measure runs the load, with a warm-up that counts from start. It returns the end and the CPU seconds of the window.
+func (this *load) measure(start time.Time) (tallies []*tally, ended time.Time, used float64) {
 	var group sync.WaitGroup
 	if *rate > 0 {
 		tallies = []*tally{this.openLoop(&group)}
 	} else {
 		tallies = this.closedLoops(&group)
 	}
-	fmt.Fprintln(os.Stderr, "measuring")
-	time.Sleep(seconds(*warmup))
-	used := cpu()
+	time.Sleep(time.Until(start.Add(seconds(*warmup))))
+	used = cpu()
 	this.began = time.Now()
 	for _, one := range tallies {
 		one.last = this.began
 	}
 	atomic.StoreInt32(&this.measuring, 1)
-	time.Sleep(seconds(*duration))
+	time.Sleep(time.Until(start.Add(seconds(*warmup + *duration))))
 	atomic.StoreInt32(&this.stopping, 1)
 	atomic.StoreInt32(&this.measuring, 0)
-	ended := time.Now()
+	ended = time.Now()
 	used = cpu() - used
 	group.Wait()
-	this.report(tallies, ended, used)
+	return tallies, ended, used
 }
 
 // refuse says why what is asked for cannot be done, and nothing if it can.
 func refuse() string {
 	if *transaction && (*system != "etcd" || *noLoad || *keys < 2 || *distribution == "one-key" || (*operation != "put" && *operation != "rmw")) {
 		return "--transaction takes etcd, --op put or rmw, and two or more preloaded keys"
+	}
+	if *driver == "workers" && (*rate > 0 || *transaction || *operation != "put" || *distribution == "latest" || *distribution == "sequential") {
+		return "--driver workers only gets and puts random existing keys, in a closed loop"
 	}
 	if *operation != "scan" {
 		return ""
@@ -184,6 +198,8 @@ func dial() []*node {
 	switch *driver {
 	case "client", "blocking": // Every call of a Go client blocks its goroutine.
 		return []*node{openNode(addresses, *processes)}
+	case "workers":
+		return []*node{openNode(addresses, 1)}
 	case "client-each":
 		return []*node{openNode(addresses, *clients)}
 	}
@@ -252,7 +268,11 @@ func (this *load) fill() {
 }
 
 func (this *load) closedLoops(group *sync.WaitGroup) []*tally {
-	tallies := make([]*tally, *clients)
+	count, first := *clients, 0
+	if isWorker() {
+		count, first = 1, *worker
+	}
+	tallies := make([]*tally, count)
 	for lane := range tallies {
 		into := &tally{errors: map[string]int{}}
 		tallies[lane] = into
@@ -261,6 +281,8 @@ func (this *load) closedLoops(group *sync.WaitGroup) []*tally {
 			defer group.Done()
 			random := rand.New(rand.NewSource(int64(lane)))
 			place := lane
+			// Spread the first calls over one pause. Otherwise all workers would call in bursts.
+			time.Sleep(seconds(*pause * float64(lane) / float64(*clients)))
 			for atomic.LoadInt32(&this.stopping) == 0 {
 				began := time.Now()
 				err := this.perform(this.store(place, lane), random)
@@ -269,8 +291,9 @@ func (this *load) closedLoops(group *sync.WaitGroup) []*tally {
 					place++
 					time.Sleep(5 * time.Millisecond)
 				}
+				time.Sleep(seconds(*pause))
 			}
-		}(lane)
+		}(first + lane)
 	}
 	return tallies
 }
@@ -466,6 +489,9 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 		"load_cpu_s":     used,
 	}
 	result["slowest_failure_ms"] = milliseconds(slowestFailure)
+	if *driver == "workers" && operations > 0 {
+		result["client_cpu_us"] = used * 1e6 / float64(operations)
+	}
 	if this.scans > 0 {
 		result["keys_per_scan"] = float64(this.scanned) / float64(this.scans)
 	}

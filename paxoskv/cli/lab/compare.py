@@ -78,10 +78,10 @@ def compare(
 ) -> None:
     """Start clusters in both modes on this machine, measure them alternately, and report where each wins.
 
-    The scenarios cover throughput and latency by number of clients, a hot key, transfers between two keys, a killed,
-    a frozen and a throttled node, three regions, and 3, 6 and 9 nodes. The scenarios clients and throughput measure
-    Paxos mode under both routing settings. A full run takes about 15 minutes, and ends with one table of when Paxos
-    mode wins, ties and loses. Ctrl-C reports what has been measured.
+    The scenarios cover throughput and latency by number of clients, pre-fork workers, a hot key, transfers between two
+    keys, a killed, a frozen and a throttled node, three regions, and 3, 6 and 9 nodes. The scenarios clients and
+    throughput measure Paxos mode under both routing settings. A full run takes about 20 minutes, and ends with one
+    table of when Paxos mode wins, ties and loses. Ctrl-C reports what has been measured.
 
     The workload options of `paxoskv bench` apply to the scenarios clients, throughput and more-nodes, which also vary
     the number of clients.

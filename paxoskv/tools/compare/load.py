@@ -42,6 +42,8 @@ class Load:
     scan_length: int = 100
     driver: str = "generator"
     warmup_s: float = 0.0
+    pause_s: float = 0.0
+    """Only for the driver workers."""
     # Other systems may ignore these.
     route: str = ""
     linger: bool = True
@@ -90,6 +92,8 @@ class Load:
             found += ["--scan-length", str(self.scan_length)]
         if self.rate:
             found += ["--rate", str(self.rate)]
+        if self.pause_s:
+            found += ["--pause", str(self.pause_s)]
         if self.transaction:
             found.append("--transaction")
         if not self.fill:

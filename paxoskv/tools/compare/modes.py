@@ -32,7 +32,7 @@ class Mode(System):
     mode: ClassVar[str]
     build = BUILD
     durability = "on a majority of disks"
-    client = "`paxoskv.connect` (Python, asyncio's loop)"
+    client = "`paxoskv.connect` (Python, asyncio's loop), or `paxoskv.sync` for threads and workers"
 
     def __init__(self, *options: str) -> None:
         """`options` are passed to `paxoskv serve`."""

@@ -5,6 +5,7 @@ import functools
 import os
 import socket
 import subprocess
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Final
 
 _SETPRIV: Final = ("setpriv", "--pdeathsig", "KILL")
 LOOPBACK: Final = "127.0.0.1"
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
+_CPUCLOCK_SCHED: Final = 2
 
 
 class Missing(Exception):
@@ -37,9 +38,12 @@ def usage(pid: int) -> Usage:
         for line in Path(f"/proc/{pid}/io").read_text().splitlines():
             if line.startswith("write_bytes:"):
                 written = int(line.split(":")[1])
+        # This is the clock that clock_getcpuclockid(3) returns on Linux. /proc counts in steps of 10 ms, which is more
+        # than a node uses in a sample with few calls.
+        cpu_s = time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED)
     except OSError:
         return Usage()
-    return Usage((int(stat[11]) + int(stat[12])) / _TICKS, written, int(stat[21]) * os.sysconf("SC_PAGE_SIZE"))
+    return Usage(cpu_s, written, int(stat[21]) * os.sysconf("SC_PAGE_SIZE"))
 
 
 def loopback_bytes() -> int:

@@ -72,6 +72,8 @@ class Plan:
     def why_excluded(self, scenario: Scenario, system: type[System]) -> str | None:
         """Return why the scenario does not run on the system, or None if it does."""
         is_default = system.scenarios is None or scenario.name in system.scenarios
+        if not (is_default or system.fits_other_scenarios):
+            return "its client has no driver for this scenario"
         is_planned = any(each.scenario == scenario.name and system.name in each.systems for each in self.parts)
         return scenario.why_unfit(system) or (
             None if is_default or is_planned or self.exhaustive else "skipped by default"

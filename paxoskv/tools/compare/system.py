@@ -74,6 +74,8 @@ class System(ABC):
     """Load that a new cluster needs before it reaches full speed."""
     scenarios: ClassVar[frozenset[str] | None] = None
     """The scenarios that include it by default. None means all."""
+    fits_other_scenarios: ClassVar[bool] = True
+    """Whether the remaining scenarios can measure it on request."""
     quick: ClassVar[bool] = True
     """Whether a quick run includes it by default."""
     nodes_max: ClassVar[int] = 9
@@ -81,7 +83,7 @@ class System(ABC):
     syncs: ClassVar[bool] = True
     """Whether writes wait for the disk."""
     lacks: ClassVar[frozenset[str]] = frozenset()
-    """Unsupported loads: open-loop, client-each, insert, scan, rmw (conditional), incr (atomic) or transaction."""
+    """Unsupported loads: open-loop, client-each, workers, insert, scan, rmw, incr (atomic) or transaction."""
 
     def __init__(self) -> None:
         self.nodes: dict[int, Child] = {}
@@ -208,13 +210,18 @@ class System(ABC):
         try:
             running.wait_measuring()
             before, network = self.usage(), processes.loopback_bytes()
+            after = None
+            if load.driver == "workers":
+                # Many workers take a while to disconnect and exit. With few calls, that would distort their cost.
+                time.sleep(load.seconds)
+                after = self.usage()
             found = running.result()
         finally:
             running.stop()
         for number, node in self.nodes.items():
             if (code := node.process.poll()) is not None:
                 raise LoadFailed(f"{self.name}: node {number} ended under load with exit code {code}")
-        pairs = list(zip(before, self.usage(), strict=True))
+        pairs = list(zip(before, after or self.usage(), strict=True))
         cpu_s = [end.cpu_s - start.cpu_s for start, end in pairs]
         operations = max(1, int(found["operations"]))
         found["server_cpu_us"] = sum(cpu_s) * 1e6 / operations or None

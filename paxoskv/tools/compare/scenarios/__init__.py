@@ -10,11 +10,13 @@ from paxoskv.tools.compare.scenarios.throttled import Throttled
 from paxoskv.tools.compare.scenarios.throughput import PublicClient, ServerCapacity
 from paxoskv.tools.compare.scenarios.transfer import Transfer
 from paxoskv.tools.compare.scenarios.wide_area import WideArea
+from paxoskv.tools.compare.scenarios.workers import Workers
 
 ALL: Final[dict[str, Scenario]] = {
     each.name: each
     for each in (
         PublicClient(),
+        Workers(),
         ServerCapacity(),
         HotKey(),
         Transfer(),
