@@ -213,9 +213,7 @@ def test_the_client_may_discard_the_failure_of_its_own_task():
     once(scenario)
 
 
-def test_blocking_clients_from_before_the_run_cannot_reach_their_cluster(monkeypatch):
-    monkeypatch.setattr("paxoskv.client.blocking.loan.TERM_S", 60)  # The first write below finds a lent connection.
-
+def test_blocking_clients_from_before_the_run_cannot_reach_their_cluster():
     async def scenario(action, cluster):
         with contextlib.suppress(Exception):
             action()
@@ -224,7 +222,7 @@ def test_blocking_clients_from_before_the_run_cannot_reach_their_cluster(monkeyp
         other = redis.Redis.from_url(f"redis://{real.endpoints[0]}")
         other.ping()
         for _ in range(50):
-            kv.get("key")
+            kv.get("key")  # The first write below then finds a lent connection.
         writes = [partial(kv.put, "key", 1), kv.atomic().put("key", 1).commit, partial(other.set, "key", 1)]
         for action in (*writes, kv.lock("key").acquire):
             with pytest.raises(SimulationError, match="on a real cluster"):

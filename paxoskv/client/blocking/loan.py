@@ -1,9 +1,11 @@
-"""Lends a client's idle connections to a thread that makes one call at a time, so that it needs no other thread.
+"""Lends an idle connection to a thread that makes one call at a time, so that it needs no other thread.
 
 The event loop stops reading a lent connection. The borrower sends a first attempt on it and reads the reply. Anything
 else is left to the loop, which ends the loan and continues from the same point in the stream, with the same attempt in
-flight. The loop also ends the loan when it needs one of the connections itself, and after TERM_S, so that it soon reads
-what the nodes have announced. A lent connection is the usual one, with its TLS session and login.
+flight. A lent connection is the usual one, with its TLS session and login.
+
+A loan has no term, so an idle process never wakes for it. The loop ends it when it needs the connection itself, or when
+input arrives between two calls, such as a node's notice that it is stopping.
 
 A signal handler can run, and raise, between any two steps of the borrower. Three rules cover that:
 
@@ -34,8 +36,6 @@ from paxoskv.wire import client as wire
 from paxoskv.wire.framing import LENGTH_BYTES
 from paxoskv.wire.security.tls_stream import TlsStream
 
-TERM_S: Final = 0.25
-"""Well below the time for which a stopping node waits for its clients."""
 _READ_BYTES: Final = 64 * 1024
 # The loop reads longer replies, without copying them at every read.
 _REPLY_BYTES_MAX: Final = 4 * _READ_BYTES
@@ -46,7 +46,11 @@ _INTERRUPTED: Final = "a call was interrupted while it used the connection"
 
 
 class Channel(Protocol):
-    """A second handle of a connection's socket, which never blocks."""
+    """A second handle of a connection's socket, which never blocks. Input between two calls makes it end the loan."""
+
+    def begin_call(self) -> None: ...
+
+    def end_call(self) -> None: ...
 
     def send(self, data: bytes, /) -> int: ...
 
@@ -56,16 +60,43 @@ class Channel(Protocol):
 
     def close(self) -> None: ...
 
+    def record_end(self) -> None:
+        """Stop watching for input between calls, and end the borrower's wait."""
 
-class LentConnection[ChannelT: Channel]:
-    """One connection of a loan. Times are the loop's."""
 
-    def __init__(self, link: Link, connection: Connection, channel: ChannelT) -> None:
+def can_lend(link: Link, now: float) -> bool:
+    """Whether the loop has nothing to do with the link's connection. Any thread may ask."""
+    connection = link.connection
+    # Only a write with an id can survive the closing of its connection under rule 1.
+    if connection is None or not (link.usable and connection.takes_ids):
+        return False
+    return not (connection.awaits_reply or connection.needs_time(now))
+
+
+class Loan[ChannelT: Channel]:
+    """The loan of one connection. It is created on the loop's thread, and its times are the loop's."""
+
+    def __init__(
+        self,
+        first_attempts: FirstAttempts,
+        link: Link,
+        open_channel: Callable[[Connection, Callable[[], None]], ChannelT],
+        on_end: Callable[[], object],
+    ) -> None:
+        """The connection must be idle. `open_channel` gets it and the callback that ends the loan, and may raise."""
+        connection = link.connection
+        assert connection is not None
+        assert connection.is_idle
         self.link = link
         self.connection = connection
-        self.channel = channel
         self.needs_loop = False
         """Whether the borrower can do nothing more with this connection."""
+        self.has_ended = False
+        self.is_interrupted = False
+        """Set when the borrower will not release a lock that it holds, or not before the loop has done more work."""
+        self._first_attempts = first_attempts
+        self._router = first_attempts.router
+        self._on_end = on_end
         self._transport = connection.transport
         self._tls = self._transport if isinstance(self._transport, TlsStream) else None
         self._lock = threading.Lock()
@@ -77,15 +108,25 @@ class LentConnection[ChannelT: Channel]:
         self._failure = ""
         self._heard_at = connection.heard_at
         self._sample_at = 0.0
+        self.channel = open_channel(connection, self.end)
+        connection.pause(self.end)
 
     # On the borrower's thread.
 
+    def prepare(self, operands: Operands, timeout: float, ids: WriteIds, now: float) -> FirstAttempt | None:
+        """Create an attempt, or return None if the call must go through the loop."""
+        if self.connection.needs_time(now):
+            return None  # The loop asks for the node's time when it has a call of its own (R12).
+        lane = Lane(self._router, self.link, self.connection, ids, operands[0] == GET, timeout, now)
+        return lane.prepare(operands, now)
+
     def send(self, attempt: FirstAttempt) -> bool:
-        """Send the attempt. If this returns False, nothing was sent and the attempt is void."""
+        """Send the attempt. If this returns False, nothing was sent, the attempt is void, and the loan must end."""
         if not self._lock.acquire(False):
             return False
-        if attempt.sent_at - self._heard_at > PAUSE_S and not self._unanswered:
-            # The node may have left while the connection was idle.
+        self.channel.begin_call()
+        if attempt.retry and attempt.sent_at - self._heard_at > PAUSE_S:
+            # The node may have left while the loop could not run. The write's outcome would then be unknown.
             self._read()
         is_free = not (self.needs_loop or self._unanswered or self._input)
         if is_free:
@@ -114,6 +155,7 @@ class LentConnection[ChannelT: Channel]:
                 reply = self._complete(data[LENGTH_BYTES:], now)
             if reply is not None:
                 self._input, self._heard_at = b"", now
+                self.channel.end_call()
             elif len(data) >= size or size > _REPLY_BYTES_MAX:
                 self.needs_loop = True
         self._lock.release()
@@ -176,15 +218,18 @@ class LentConnection[ChannelT: Channel]:
 
     # On the loop's thread.
 
-    def take_back(self, is_stuck: Callable[[], bool], first_attempts: FirstAttempts) -> None:
-        """Return the connection to the loop, or close it. `is_stuck` tells that waiting for the lock is pointless."""
-        connection = self.connection
+    def end(self) -> None:
+        """Return the connection to the loop, or close it. This may be repeated."""
+        if self.has_ended:
+            return
+        self.has_ended, connection = True, self.connection
         is_locked = self._lock.acquire(False)
         for _ in range(_LOCK_ROUNDS):
-            if is_locked or is_stuck():
+            if is_locked or self.is_interrupted:
                 break
             is_locked = self._lock.acquire(timeout=_LOCK_ROUND_S)
         self.needs_loop = True
+        self.channel.record_end()
         if is_locked:
             self.channel.close()
         else:
@@ -192,9 +237,10 @@ class LentConnection[ChannelT: Channel]:
             with contextlib.suppress(OSError):
                 self.channel.shutdown(socket.SHUT_RDWR)
         connection.on_needed = None
+        self._on_end()
         if self._heard_at > connection.heard_at:
             connection.heard, connection.heard_at = True, self._heard_at
-        self.hand_in(first_attempts)
+        self._hand_in()
         if not is_locked or self._failure:
             connection.close(self._failure or _INTERRUPTED)
             return
@@ -202,76 +248,18 @@ class LentConnection[ChannelT: Channel]:
             (self._transport if self._tls is None else self._tls.tcp).write(self._output)
         connection.resume(self._input)
 
-    def hand_in(self, first_attempts: FirstAttempts) -> None:
+    def _hand_in(self) -> None:
         """Make the unanswered attempt, if there is one, the loop's."""
         if (attempt := self._take_unanswered()) is None:
             return
-        first_attempts.adopt(attempt)
+        self._first_attempts.adopt(attempt)
         if self.connection.closed:
             self.connection.in_flight.pop(attempt.identifier)(LOST, _INTERRUPTED.encode(), 0)
 
-
-class Loan[ChannelT: Channel]:
-    """The connections that were idle at one moment. It is created on the loop's thread."""
-
-    def __init__(
-        self,
-        first_attempts: FirstAttempts,
-        open_channel: Callable[[Connection], ChannelT],
-        on_end: Callable[[], object],
-    ) -> None:
-        """`open_channel` may raise OSError. `on_end` must end the borrower's wait."""
-        self.has_ended = False
-        self.has_expired = False
-        """Whether the loan has lasted its whole term."""
-        self.is_interrupted = False
-        """Set when the borrower will not release a lock that it holds, or not before the loop has done more work."""
-        self._first_attempts = first_attempts
-        self._router = first_attempts.router
-        self._on_end = on_end
-        self._lent: dict[Link | None, LentConnection[ChannelT]] = {}
-        self._timer = first_attempts.loop.call_later(TERM_S, self._expire)
-        # Only a write with an id can survive the closing of its connection under rule 1.
-        for link in self._router.links if self._router.has_sent else ():
-            if (connection := link.connection) is not None and link.usable and connection.takes_ids:
-                with contextlib.suppress(OSError):
-                    if connection.is_idle:
-                        self._lent[link] = LentConnection(link, connection, open_channel(connection))
-                        connection.pause(self.end)
-
-    def prepare(
-        self, operands: Operands, timeout: float, ids: WriteIds, now: float
-    ) -> tuple[LentConnection[ChannelT], FirstAttempt] | None:
-        """On the borrower's thread: create an attempt, if the connection that it belongs on is lent."""
-        kind, key = operands[:2]
-        lent = self._lent.get(self._router.pick_sound(key, kind == GET))
-        if lent is None:
-            return None
-        attempt = Lane(self._router, lent.link, lent.connection, ids, kind == GET, timeout, now).prepare(operands, now)
-        return None if attempt is None else (lent, attempt)
-
-    def end(self) -> None:
-        """Take all connections back. This may be repeated."""
-        if self.has_ended:
-            return
-        self.has_ended = True
-        self._timer.cancel()
-        connections, self._lent = self._lent, {}
-        for lent in connections.values():
-            lent.take_back(lambda: self.is_interrupted, self._first_attempts)
-        self._on_end()
-
-    def _expire(self) -> None:
-        self.has_expired = True
-        connections = [lent.connection for lent in self._lent.values()]
-        self.end()
-        for connection in connections:
-            connection.refresh_clock()
-
-    def resume(self, lent: LentConnection[ChannelT], attempt: FirstAttempt, waiter: Waiter) -> FirstAttempt:
+    def resume(self, attempt: FirstAttempt, waiter: Waiter) -> FirstAttempt:
         """Continue an attempt that the borrower has sent and could not complete."""
         self.end()
-        lent.hand_in(self._first_attempts)  # A stuck borrower may have listed it after the end.
+        self._hand_in()  # A stuck borrower may have listed it after the end.
         if attempt.outcome is None:
             attempt.waiter = waiter
         else:

@@ -181,9 +181,8 @@ class LoopThread(Unpicklable):
         self._ended = False
         """Set once new calls are refused."""
         self.loan: Loan[Any] | None = None
-        """The latest loan of the connections."""
         self.borrower = 0
-        """The thread that is in a call on a lent connection, if any."""
+        """With `loan`: the thread that is in a call on a lent connection, if any."""
         self._calls: set[_LoopWork[Any]] = set()
         self._queue: deque[_LoopWork[Any]] = deque()
         """The calls that the loop has yet to begin."""
@@ -222,6 +221,10 @@ class LoopThread(Unpicklable):
             call.refuse()
         for joiner in self._joiners:
             joiner.set()
+
+    def clock_offset_s(self) -> float:
+        """Return the loop's clock minus `real_monotonic`."""
+        return self._loop.time() - real_monotonic()
 
     def run[T](self, coroutine: Coroutine[Any, Any, T], is_open_ended: bool = False) -> T:
         """Run a coroutine on the loop, in a copy of the caller's context, and wait for it.
@@ -329,7 +332,6 @@ class LoopThread(Unpicklable):
 
     async def _end(self) -> None:
         await self.client.close()
-        self.loan = None
         for task in asyncio.all_tasks():
             if task.get_name() == RENEWER_NAME:
                 task.cancel()

@@ -332,11 +332,12 @@ class Router:
         if not self.hedging.record_sample(link, self.links, request_class, seconds, now, replies):
             return
         is_read = request_class == READ
-        is_chosen = link is self._chosen_for(is_read)
+        is_chosen, connection = link is self._chosen_for(is_read), link.connection
+        unread_s = connection.unread_s() if connection is not None and link.health.may_be_slow(is_read, seconds) else 0
         if self._topology.is_preferring and not is_chosen:
-            link.health.record_turn(is_read, seconds, now, self.links)
+            link.health.record_turn(is_read, seconds, now, self.links, unread_s)
         elif link.health.samples[is_read]:
-            link.health.record_latency(is_read, seconds, is_chosen)
+            link.health.record_latency(is_read, seconds, is_chosen, unread_s)
 
     def pick_replica(self, key: bytes, avoid: Container[Link]) -> Link | None:
         """Return the first usable link outside `avoid`, from the key's home on. Lock queues are kept in that order."""

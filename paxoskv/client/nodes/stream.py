@@ -7,7 +7,7 @@ from typing import Final, cast
 from paxoskv.client.nodes.causes import Cause
 from paxoskv.client.nodes.receiving import ReceivingProtocol
 from paxoskv.wire import framing
-from paxoskv.wire.net.sockets import keep_alive
+from paxoskv.wire.net.sockets import keep_alive, newest_input_age_s
 from paxoskv.wire.security.tls_stream import TlsStream
 
 _BUFFER_BYTES: Final = 1024 * 1024
@@ -50,6 +50,11 @@ class NodeStream(ReceivingProtocol):
         """The transport of an open connection."""
         assert self._transport is not None
         return self._transport
+
+    def unread_s(self) -> float:
+        """Return for how long the input that has just been read had waited for this process, at the least."""
+        transport = self._transport
+        return 0.0 if transport is None else newest_input_age_s(transport)
 
     def send_frame(self, frame: tuple[object, ...]) -> None:
         """Send one frame now, unless the connection is closing."""

@@ -70,6 +70,9 @@ A hedge rescues one call at the price of one delay. To spare later calls that pr
 | LEAVING | The node announces that it is stopping | The connection closes | Never: they wait for another |
 | DOWN | There is no verified connection | A handshake is verified | Never |
 
+A client that is short of CPU reads its replies late, whichever node sends them. The kernel tells when a reply arrived,
+and a node counts as slower only if it also took far longer than the reply then waited.
+
 Transactions leave a SLOW node later than plain writes do (see `keeps_transactions`).
 Reads and writes are SLOW separately, since a node with a hung disk still serves reads. Hedges away from a SLOW node
 that answers no such call need no budget. The longer a node stays SILENT, the more the client does. The first two times

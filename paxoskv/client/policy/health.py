@@ -266,22 +266,29 @@ class Health:
         """Have the node judged by its next read and its next write. Once per CHECK_S, one stall counts only once."""
         self.samples = [True, True]
 
-    def record_latency(self, is_read: bool, seconds: float, is_chosen: bool) -> None:
+    def may_be_slow(self, is_read: bool, seconds: float) -> bool:
+        """Whether this sample could count against the node. Only then is its `unread_s` worth a system call."""
+        return self.samples[is_read] and seconds > _SLOW_S
+
+    def record_latency(self, is_read: bool, seconds: float, is_chosen: bool, unread_s: float = 0.0) -> None:
         """Record a latency sample, and compare it with the latest sample of the fastest other node.
 
-        `is_chosen` marks the leader or the user's choice, which does not become SLOW for its latency alone.
+        `is_chosen` marks the leader or the user's choice, which does not become SLOW for its latency alone. `unread_s`
+        is the part of the sample for which the reply has waited in this client's socket.
         """
         others = [last_s for each in self._group if each is not self and (last_s := each._speeds[is_read].last_s)]
-        self._judge(is_read, seconds, math.inf if is_chosen else min(others, default=seconds))
+        self._judge(is_read, seconds, math.inf if is_chosen else min(others, default=seconds), unread_s)
 
-    def record_turn(self, is_read: bool, seconds: float, now: float, nodes: Sequence[NodeView]) -> None:
+    def record_turn(
+        self, is_read: bool, seconds: float, now: float, nodes: Sequence[NodeView], unread_s: float = 0.0
+    ) -> None:
         """Record a latency sample from the node's *turn*: a time in which it gets all calls, as the preferred node."""
         speed = self._speeds[is_read]
         speed.last_s, speed.last_at = seconds, now
         if self.samples[is_read]:
-            self._judge_turn(is_read, now, any([each.usable for each in nodes if each.health is not self]))
+            self._judge_turn(is_read, now, any([each.usable for each in nodes if each.health is not self]), unread_s)
 
-    def _judge_turn(self, is_read: bool, now: float, has_successor: bool) -> None:
+    def _judge_turn(self, is_read: bool, now: float, has_successor: bool, unread_s: float) -> None:
         """Compare the node's latest sample with those that the other nodes gave while they got all the calls.
 
         Only those samples are comparable, because an idle node is always fast. If no other node has had such a turn
@@ -290,14 +297,16 @@ class Health:
         """
         others = [each._speeds[is_read] for each in self._group if each is not self and not each.is_slow(is_read)]
         others_s = max([other.last_s for other in others if now < other.last_at + _TURN_S_MAX], default=0.0)
-        self._judge(is_read, self._speeds[is_read].last_s, others_s if has_successor else math.inf)
+        self._judge(is_read, self._speeds[is_read].last_s, others_s if has_successor else math.inf, unread_s)
 
-    def _judge(self, is_read: bool, seconds: float, others_s: float) -> None:
+    def _judge(self, is_read: bool, seconds: float, others_s: float, unread_s: float) -> None:
         speed = self._speeds[is_read]
         speed.is_on_trial = self.samples[is_read] = False
         speed.last_s, speed.best_s = seconds, min(speed.best_s, seconds)
         # The baseline includes the node's own best, so that distance alone does not move its keys to other nodes.
-        is_slow = seconds > _SLOW_TIMES * max(others_s, speed.best_s) + _SLOW_S
+        # It also includes the time for which this process kept the reply waiting, as a worker does that waits for a
+        # core. No other node would spare it that.
+        is_slow = seconds > _SLOW_TIMES * max(others_s, speed.best_s, unread_s) + _SLOW_S
         speed.slow_answers = speed.slow_answers + 1 if is_slow else 0
 
     def record_answer(self, is_read: bool, now: float) -> None:

@@ -6,14 +6,16 @@ Writes and reads are often partial. Some are followed by a signal, whose handler
 import asyncio
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Seconds, seconds_of
-from paxoskv.client.blocking.loan import LentConnection, Loan
+from paxoskv.client.blocking.loan import Loan, can_lend
 from paxoskv.client.client import Client
 from paxoskv.client.key_operations import KeyOperations
 from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.link import Link
 from paxoskv.client.requests.first_attempt import FirstAttempt, Operands
 from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core.errors import OutcomeUnknown
@@ -31,17 +33,46 @@ class _Interrupt(BaseException):
     """Raised by a signal handler."""
 
 
-class _Channel(asyncio.BufferedProtocol):
-    """Takes the place of the connection's protocol while the borrower waits for input."""
+type _Woken = asyncio.Future[Answered | _Interrupt | None]
 
-    def __init__(self, connection: Connection, rng: random.Random, maybe_signal: Callable[[], None]) -> None:
+
+class _Channel(asyncio.BufferedProtocol):
+    """Takes the place of the connection's protocol while the borrower waits for input, and between its calls."""
+
+    def __init__(
+        self,
+        rng: random.Random,
+        maybe_signal: Callable[[], None],
+        connection: Connection,
+        on_idle_input: Callable[[], None],
+    ) -> None:
         self._connection = connection
+        self._on_idle_input = on_idle_input
         self._transport = connection.transport
         self._rng = rng
         self._maybe_signal = maybe_signal
         self._buffer = bytearray()
         self._input = b""
         self._on_input: Callable[[], None] = lambda: None
+        self.on_end: Callable[[], None] = lambda: None
+        self._has_ended = False
+
+    def begin_call(self) -> None:
+        self.close()
+
+    def end_call(self) -> None:
+        if not self._has_ended:
+            self.read_next(self._pass_to_loop)
+
+    def _pass_to_loop(self) -> None:
+        """A real socket would have kept the input until the loop reads it."""
+        data, self._input = self._input, b""
+        self._on_idle_input()
+        self._connection.data_received(data)
+
+    def record_end(self) -> None:
+        self._has_ended = True
+        self.on_end()
 
     def send(self, data: bytes) -> int:
         size = self._rng.randrange(len(data)) if self._rng.random() < _PARTIAL_SHARE else len(data)
@@ -92,8 +123,10 @@ class Borrower(KeyOperations):
         self._turn: asyncio.Future[None] | None = None
         """Done when the latest call has ended."""
         self._ids: list[WriteIds] = []
+        self._loans: dict[Link | None, Loan[_Channel]] = {}
         self._loan: Loan[_Channel] | None = None
-        self._woken: asyncio.Future[Answered | _Interrupt | None] | None = None
+        """The loan of the latest call that had one."""
+        self._woken: _Woken | None = None
 
     async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
         # Calls come in bursts. Most wait for their predecessor, as those of one thread do.
@@ -108,22 +141,22 @@ class Borrower(KeyOperations):
 
     async def _run(self, operands: Operands, timeout: Seconds | None) -> Answered:
         kv, loop = self._kv, self._kv._start()
-        if self._loan is None:
+        if self._loan is None and not self._ids:
             self._ids.append(kv._router._new_write_ids())
-        if self._loan is None or self._loan.has_ended:
-            self._loan = Loan(kv._first_attempts, self._open_channel, self._wake)
-        if not self._ids or (operands[0] != GET and kv._router.key_window is None):
+        is_read = operands[0] == GET
+        loan = self._borrow(kv._router.pick_sound(operands[1], is_read)) if self._ids else None
+        if loan is None or (not is_read and kv._router.key_window is None):
             return await kv._call(operands, timeout)
-        loan, ids, attempt, reply = self._loan, self._ids.pop(), None, None
+        self._loan, ids, attempt, reply = loan, self._ids.pop(), None, None
         try:
             try:
-                prepared = loan.prepare(operands, seconds_of(timeout or kv._timeout), ids, loop.time())
-                if prepared is not None:
-                    lent, attempt = prepared
-                    if not lent.send(attempt):
-                        attempt = None
+                attempt = loan.prepare(operands, seconds_of(timeout or kv._timeout), ids, loop.time())
+                if attempt is not None:
+                    if loan.send(attempt):
+                        reply = await self._receive(loan, attempt)
                     else:
-                        reply = await self._receive(lent, attempt)
+                        attempt = None
+                        loan.end()
             finally:
                 self._ids.append(ids)
             if attempt is None:
@@ -131,7 +164,7 @@ class Borrower(KeyOperations):
             self._marks["loan: call completed" if reply else "loan: call handed over"] += 1
             if reply is None:
                 waiter: asyncio.Future[Answered | RetryingRequest] = loop.create_future()
-                loan.resume(lent, attempt, waiter)
+                loan.resume(attempt, waiter)
                 outcome = await waiter
                 reply = outcome if isinstance(outcome, tuple) else await outcome.run()
         except (_Interrupt, asyncio.CancelledError) as error:
@@ -145,7 +178,16 @@ class Borrower(KeyOperations):
             raise error_of(reply[0], reply[1], reply[2], "")
         return reply
 
-    async def _receive(self, lent: LentConnection[_Channel], attempt: FirstAttempt) -> Answered | None:
+    def _borrow(self, link: Link | None) -> Loan[_Channel] | None:
+        first_attempts = self._kv._first_attempts
+        is_free = link is not None and self._kv._router.has_sent and can_lend(link, first_attempts.loop.time())
+        if link is not None and is_free and link.connection is not None and link.connection.is_idle:
+            open_channel = partial(_Channel, self._rng, self._maybe_signal)
+            loan = self._loans[link] = Loan(first_attempts, link, open_channel, partial(self._loans.pop, link))
+            loan.channel.end_call()
+        return self._loans.get(link)
+
+    async def _receive(self, lent: Loan[_Channel], attempt: FirstAttempt) -> Answered | None:
         loop, channel = asyncio.get_running_loop(), lent.channel
 
         def read() -> None:
@@ -154,16 +196,16 @@ class Borrower(KeyOperations):
             try:
                 outcome: Answered | _Interrupt | None = lent.receive(loop.time())
             except _Interrupt as interrupt:
-                assert self._loan is not None
-                self._loan.is_interrupted, outcome = True, interrupt
+                lent.is_interrupted, outcome = True, interrupt
             if woken is not None and not woken.done():
                 woken.set_result(outcome)
 
         while not lent.needs_loop and loop.time() < attempt.due_at:
-            woken: asyncio.Future[Answered | _Interrupt | None] = loop.create_future()
+            woken: _Woken = loop.create_future()
             self._woken = woken
+            channel.on_end = partial(self._wake, woken)
             channel.read_next(read)
-            timer = loop.call_at(attempt.due_at, self._time_out, lent)
+            timer = loop.call_at(attempt.due_at, self._time_out, lent, woken)
             try:
                 outcome = await woken
             finally:
@@ -174,17 +216,14 @@ class Borrower(KeyOperations):
                 return outcome
         return None
 
-    def _time_out(self, lent: LentConnection[_Channel]) -> None:
+    def _time_out(self, lent: Loan[_Channel], woken: _Woken) -> None:
         if not lent.needs_loop:
             lent.channel.close()
-        self._wake()
+        self._wake(woken)
 
-    def _wake(self) -> None:
-        if self._woken is not None and not self._woken.done():
-            self._woken.set_result(None)
-
-    def _open_channel(self, connection: Connection) -> _Channel:
-        return _Channel(connection, self._rng, self._maybe_signal)
+    def _wake(self, woken: _Woken) -> None:
+        if woken is self._woken and not woken.done():
+            woken.set_result(None)
 
     def _maybe_signal(self) -> None:
         if self._rng.random() < _SIGNAL_SHARE:

@@ -44,12 +44,22 @@ def last_read_age_s(transport: asyncio.BaseTransport) -> float:
     return math.inf if info is None or _is_ready(transport, select.POLLIN) else info[1] / 1000
 
 
+def newest_input_age_s(transport: asyncio.BaseTransport) -> float:
+    """Return how long ago input last arrived, to within a tick of the kernel, or 0 if the kernel cannot tell."""
+    info = _read_tcp_info(transport)
+    return 0.0 if info is None else info[1] / 1000
+
+
 def _read_tcp_info(transport: asyncio.BaseTransport) -> tuple[int, ...] | None:
-    if sys.platform == "linux":
-        with contextlib.suppress(OSError, struct.error):
-            connection = transport.get_extra_info("socket")
-            return _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
-    return None
+    if sys.platform != "linux":
+        return None
+    try:
+        connection = transport.get_extra_info("socket")
+        return _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
+    except (OSError, struct.error) as error:
+        if isinstance(error, OSError) and error.errno is None:
+            raise  # It comes from a signal handler of the application, such as an alarm's TimeoutError.
+        return None
 
 
 def _is_ready(transport: asyncio.BaseTransport, events: int) -> bool:

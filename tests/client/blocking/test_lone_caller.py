@@ -29,6 +29,7 @@ import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
 from paxoskv.client.blocking import caller, loan
+from paxoskv.client.blocking.channel import SocketChannel
 from paxoskv.client.policy import Hedging
 from paxoskv.client.requests.first_attempt import FirstAttempt
 from paxoskv.tools.local import launcher
@@ -79,35 +80,25 @@ def key(request):
 
 @pytest.fixture
 def steady(monkeypatch):
-    """Keep a slow machine from ending loans: they do not expire, and no reply is overdue or counts as slow."""
-    monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
-    monkeypatch.setattr(caller, "TERM_S", 10 * WAIT_S)
+    """Keep a slow machine from ending loans: no node's time is due, and no reply is overdue or counts as slow."""
+    monkeypatch.setattr("paxoskv.client.nodes.connection._CLOCK_S", 10 * WAIT_S)
     monkeypatch.setattr("paxoskv.client.policy.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
     monkeypatch.setattr("paxoskv.client.policy.health._SLOW_S", WAIT_S)
 
 
 def borrow(kv, key):
-    """Read until the connection for `key` is lent, and return the loan."""
-
-    def is_lent():
+    """Make calls until the connections for reading and writing `key` are lent, and return the loan for writes."""
+    router, loans, deadline = kv._client._router, kv._caller._loans, time.monotonic() + WAIT_S
+    while True:
+        assert time.monotonic() < deadline, "the connection was never lent"
         kv.get(key)
-        current, router = kv._thread.loan, kv._client._router
-        if router.pick_sound(key, False) is None:
+        writer, reader = router.pick_sound(key, False), router.pick_sound(key, True)
+        if (current := loans.get(writer)) is not None and reader in loans:
+            return current
+        if writer is not reader:
             # A node that was slow for writes, as in an election, stays so until it answers a write promptly.
             with pytest.raises(paxoskv.ConditionFailed):
                 kv.delete(key, if_version=2**62)
-            return False
-        if current is None or current.has_ended:
-            return False
-        if all(router.pick_sound(key, is_read) in current._lent for is_read in (False, True)):
-            return True
-        kv._thread.post(current.end)  # It began while the connection was down or busy.
-        return False
-
-    deadline = time.monotonic() + WAIT_S
-    while not is_lent():
-        assert time.monotonic() < deadline, "the connection was never lent"
-    return kv._thread.loan
 
 
 def assert_nothing_is_held(kv):
@@ -193,15 +184,14 @@ def test_large_values_pass_in_both_directions(access, key, steady, size):
 
 def test_the_loop_sends_the_rest_of_a_partial_write(access, key, steady):
     with access.connect(prefer=0) as kv:
-        lent = borrow(kv, key)._lent[kv._client._router.links[0]]
+        lent = borrow(kv, key)
         send = lent.channel.send
         lent.channel.send = lambda data: send(data[:10])
         assert kv.incr(key).value == 1
         assert not lent.connection.closed
 
 
-def test_calls_stay_exact_while_loans_expire_and_other_threads_interfere(access, key, monkeypatch):
-    monkeypatch.setattr(loan, "TERM_S", 0.003)
+def test_calls_stay_exact_while_loans_end_and_other_threads_interfere(access, key, monkeypatch):
     monkeypatch.setattr(caller, "LONE_CALLS", 0)
     with access.connect() as kv, concurrent.futures.ThreadPoolExecutor(3) as pool:
 
@@ -222,20 +212,30 @@ def test_a_watch_and_a_lock_keep_working_beside_a_lone_caller(plain, key):
 
 
 def test_a_paused_node_costs_one_hedge_and_the_write_counts_once(cluster, plain, key, monkeypatch):
-    monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
     monkeypatch.setattr(Hedging, "record_latency", lambda *_: None)
     with plain.connect(prefer=0) as kv:
         current = borrow(kv, key)
         with paused(cluster, 1):
             assert [kv.incr(key).value for _ in range(30)] == list(range(1, 31))
             assert current.has_ended
-            assert not current.has_expired
         eventually(lambda: kv._client._router.links[0].usable)
         assert kv.incr(key).value == 31
 
 
-def test_a_late_reply_still_counts_when_there_is_no_other_node(cluster, key, monkeypatch):
-    monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
+def test_a_borrower_that_reads_its_replies_late_does_not_blame_the_node(plain, key, monkeypatch):
+    monkeypatch.setattr("paxoskv.client.policy.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 5)
+    monkeypatch.setattr("paxoskv.client.policy.health._SLOW_ANSWERS", 10**9)
+    with plain.connect() as kv:
+        link = borrow(kv, key).link
+        wait = SocketChannel.wait
+        monkeypatch.setattr(SocketChannel, "wait", lambda *given: (wait(*given), time.sleep(0.3))[0])
+        for _ in range(3):
+            kv.incr(key)
+        assert link.health._speeds[False].last_s >= 0.3
+        assert link.health._speeds[False].slow_answers < 3
+
+
+def test_a_late_reply_still_counts_when_there_is_no_other_node(cluster, key):
     with (
         paxoskv.sync.connect(cluster.endpoints[0], discover=False, timeout=WAIT_S) as kv,
         concurrent.futures.ThreadPoolExecutor(1) as pool,
@@ -252,7 +252,7 @@ def test_a_late_reply_still_counts_when_there_is_no_other_node(cluster, key, mon
 def test_close_from_another_thread_ends_a_waiting_call(cluster, plain, key, steady, is_read):
     descriptors = len(os.listdir("/dev/fd"))
     kv = plain.connect(prefer=0)
-    lent = borrow(kv, key)._lent[kv._client._router.links[0]]
+    lent = borrow(kv, key)
     with paused(cluster, 1), concurrent.futures.ThreadPoolExecutor(1) as pool:
         call = pool.submit(kv.get if is_read else kv.incr, key)
         eventually(lambda unanswered=lent._unanswered: unanswered)
@@ -272,7 +272,7 @@ def test_ctrl_c_at_any_line_leaves_the_client_exact(access, key, steady, monkeyp
     monkeypatch.setattr(caller, "LONE_CALLS", 10**9 if path == "queued" else 0)
     monkeypatch.setattr("paxoskv.client.nodes.link._BACKOFF_S_MAX", 0.002)
     if path == "handed over":
-        monkeypatch.setattr(loan.LentConnection, "_complete", lambda *_: None)
+        monkeypatch.setattr(loan.Loan, "_complete", lambda *_: None)
     with access.connect() as kv:
         for step in itertools.count():
             own = key + b"%d" % step
@@ -330,7 +330,7 @@ def test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(clus
         paxoskv.sync.connect(cluster.endpoints[0], discover=False, timeout=WAIT_S) as kv,
         concurrent.futures.ThreadPoolExecutor(1) as pool,
     ):
-        [lent] = borrow(kv, key)._lent.values()
+        lent = borrow(kv, key)
         send = lent.channel.send
         lent.channel.send = lambda data: (send(data), pool.submit(kv.incr, key, 10).result(WAIT_S))[0]
         assert kv.incr(key).value in (1, 11)
@@ -341,15 +341,14 @@ def test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(clus
 @pytest.mark.interpreted
 def test_the_mutant_that_keeps_a_stuck_borrowers_connection_is_caught(cluster, key, steady):
     old, new = "is_locked = self._lock.acquire(False)", "is_locked = True"
-    mutant = Mutant("no lock", "loan rule 1", "paxoskv.client.blocking.loan:LentConnection.take_back", old, new)
+    mutant = Mutant("no lock", "loan rule 1", "paxoskv.client.blocking.loan:Loan.end", old, new)
     with planted(mutant), pytest.raises(AssertionError, match="closed"):
         test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(cluster, key, steady)
 
 
 def test_a_reply_that_the_borrower_reads_after_the_loop_took_over_is_not_its_result(plain, key, steady):
     with plain.connect(prefer=0) as kv:
-        router = kv._client._router
-        lent = borrow(kv, key)._lent[router.links[0]]
+        lent = borrow(kv, key)
         recv = lent.channel.recv
         lent.channel.recv = lambda size: (recv(size), kv.status())[0]
         with mock.patch("paxoskv.client.nodes.settled.SettledReport.add") as settle:
@@ -401,7 +400,7 @@ def test_real_signals_that_raise_never_make_a_write_count_twice(variables, key, 
 FORKING = """
 import os, sys, paxoskv.sync
 kv, key = paxoskv.sync.connect(sys.argv[1], timeout=60), sys.argv[2]
-while kv._thread.loan is None:
+while not kv._caller._loans:
     kv.get(key)
 child = os.fork()
 values = [kv.incr(f"{key}/{bool(child)}", 2 if child else 1).value for _ in range(100)]
@@ -423,7 +422,7 @@ def test_a_child_that_is_forked_during_a_loan_shares_neither_sockets_nor_ids(var
 GREEN = """
 import sys, paxoskv.sync
 with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv:
-    print([kv.incr(sys.argv[2]).value for _ in range(30)][-1], kv._thread.loan)
+    print([kv.incr(sys.argv[2]).value for _ in range(30)][-1], kv._caller._loans)
 """
 
 
@@ -438,7 +437,7 @@ with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv:
 def test_a_greenlet_never_borrows_because_it_would_block_the_others(variables, key, patch):
     command = [sys.executable, "-W", "ignore", "-c", patch + GREEN, variables["PAXOSKV_ENDPOINTS"], key.decode()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, env={**os.environ, **variables})
-    assert done.stdout == "30 None\n", done.stderr
+    assert done.stdout == "30 {}\n", done.stderr
 
 
 def test_revoked_rights_and_a_changed_password_apply_to_a_lone_caller(variables, secure, steady):
@@ -470,14 +469,14 @@ def test_a_lone_caller_follows_the_cluster_when_its_node_goes_down_and_returns(t
             while not condition():
                 values.append(kv.incr("n").value)
 
-        count_until(lambda: kv._thread.loan is not None and (mode == "paxos" or router._leader is not None))
+        count_until(lambda: kv._caller._loans and (mode == "paxos" or router._leader is not None))
         link = router.pick_sound(b"n", False)
         cluster.signal(link.node, stop)
         count_until(lambda: link.connection is None)
         cluster.kill(link.node)
         borrow(kv, b"n")
         cluster.start(link.node)
-        count_until(lambda: link.usable and link in getattr(kv._thread.loan, "_lent", ()))
+        count_until(lambda: link.usable and router.pick_sound(b"n", False) in kv._caller._loans)
         assert values == list(range(1, len(values) + 1))
 
 
@@ -494,7 +493,7 @@ def test_a_lone_caller_borrows_again_after_its_node_was_slow_for_writes(plain, k
         assert kv.get(key).value == b"kept"
 
 
-def test_a_lone_caller_discovers_and_borrows_a_new_member(tmp_path):
+def test_a_lone_caller_discovers_a_new_member(tmp_path):
     with (
         growable_cluster(tmp_path, 3, replicas=3) as cluster,
         paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as kv,
@@ -503,7 +502,7 @@ def test_a_lone_caller_discovers_and_borrows_a_new_member(tmp_path):
         borrow(kv, b"n")
         cluster.join(4)
         deadline = time.monotonic() + WAIT_S
-        while router.link_to(4) not in getattr(kv._thread.loan, "_lent", ()):
+        while not (kv._caller._loans and (link := router.link_to(4)) and link.usable):
             count += 1
             assert kv.incr("n").value == count
             assert time.monotonic() < deadline
@@ -521,7 +520,7 @@ def test_released_nodes_serve_a_lone_caller(tmp_path, commit, steady):
             eventually(lambda: all(link.usable and link.connection.takes_ids for link in kv._client._router.links))
         assert [kv.incr("n").value for _ in range(30)] == list(range(1, 31))
         if commit == FIRST:
-            assert not kv._thread.loan._lent, "that release has no operation ids"
+            assert not kv._caller._loans, "that release has no operation ids"
         else:
             borrow(kv, b"n")
             with loop_blocked(kv):
@@ -550,15 +549,61 @@ def test_a_queued_call_frees_its_reply_without_the_garbage_collector(plain, key)
 @pytest.mark.real_start
 def test_a_write_is_not_sent_to_a_node_that_left_during_the_loan(tmp_path, steady):
     with running_cluster(tmp_path) as cluster:
-        kv = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S, retry_writes=False, prefer=0)
-        with kv:
-            current = borrow(kv, b"n")
-            lent = current._lent[kv._client._router.pick_sound(b"n", False)]
-            cluster.signal(1, signal.SIGTERM)
-            assert lent.channel.wait(WAIT_S), "the node announces its stop"
-            cluster.kill(1)
-            time.sleep(2 * loan.PAUSE_S)  # Only a connection that has been idle is read before a write.
-            assert kv.incr("n").value == 1
+        kv = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S, prefer=0)
+        with kv, concurrent.futures.ThreadPoolExecutor(1) as pool:
+            lent = borrow(kv, b"n")
+            with loop_blocked(kv):
+                cluster.signal(1, signal.SIGTERM)
+                assert lent.channel.wait(WAIT_S), "the node announces its stop"
+                cluster.kill(1)
+                time.sleep(2 * loan.PAUSE_S)  # Only a connection that has been idle is read before a write.
+                call = pool.submit(kv.incr, "n")
+                eventually(lambda: kv._thread._queue)
+                assert not lent._unanswered
+            assert call.result(WAIT_S).value == 1
+
+
+@pytest.mark.real_start
+def test_an_idle_borrower_leaves_a_stopping_node_and_returns_to_it(tmp_path, steady):
+    with (
+        running_cluster(tmp_path) as cluster,
+        paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S, prefer=0) as kv,
+    ):
+        lent = borrow(kv, b"n")
+        cluster.signal(1, signal.SIGTERM)
+        eventually(lambda: lent.connection.closed)
+        assert lent.connection.reason == "the node is stopping", "the client left before the node gave up on it"
+        cluster.kill(1)
+        cluster.start(1)
+        eventually(lambda: lent.link.usable)
+
+
+def test_a_loan_outlasts_a_pause_and_leaves_no_timer(plain, key, steady):
+    with plain.connect() as kv:
+        current = borrow(kv, key)
+        eventually(lambda: all(timer.cancelled() for timer in list(kv._thread._loop._scheduled)))
+        with loop_blocked(kv):
+            assert kv.incr(key).value == 1
+        assert not current.has_ended
+
+
+def test_a_lone_caller_keeps_learning_the_nodes_time(plain, key, monkeypatch):
+    monkeypatch.setattr("paxoskv.client.nodes.connection._CLOCK_S", 0.5)
+    with plain.connect(prefer=0) as kv:
+        connection = borrow(kv, key).connection
+        read_at = connection.clock_read_at
+        eventually(lambda: kv.get(key).version == 0 and connection.clock_read_at > read_at + 0.5)
+        assert borrow(kv, key).connection is connection
+
+
+def test_a_call_that_was_handed_over_costs_no_further_queued_calls(plain, key, steady):
+    with plain.connect(prefer=0) as kv:
+        first = borrow(kv, key)
+        first._complete = lambda *_: None
+        assert kv.incr(key).value == 1
+        assert first.has_ended
+        assert kv.incr(key).value == 2
+        assert first.link in kv._caller._loans
 
 
 def test_a_write_to_a_connection_that_the_loop_has_shut_down_raises_no_sigpipe(plain, key, steady):
@@ -566,7 +611,7 @@ def test_a_write_to_a_connection_that_the_loop_has_shut_down_raises_no_sigpipe(p
     former = signal.signal(signal.SIGPIPE, lambda *_: signals.append(True))
     try:
         with plain.connect() as kv:
-            channel = borrow(kv, key)._lent[kv._client._router.pick_sound(key, False)].channel
+            channel = borrow(kv, key).channel
             channel.shutdown(socket.SHUT_RDWR)
             with pytest.raises(BrokenPipeError):
                 channel.send(b"x")

@@ -161,9 +161,9 @@ async def wait_for_ever(self, connection):
     await asyncio.Event().wait()
 
 
-def hand_in_as_unsent(self, first_attempts):
+def hand_in_as_unsent(self):
     if (attempt := self._take_unanswered()) is not None:
-        first_attempts.adopt(attempt)
+        self._first_attempts.adopt(attempt)
         self.connection.in_flight.pop(attempt.identifier)(UNSENT, b"", 0)
 
 
@@ -468,7 +468,7 @@ CASES = [
     ),
     Case(
         "a borrower's unanswered write counts as unsent",
-        {"client.blocking.loan:LentConnection.hand_in": hand_in_as_unsent},
+        {"client.blocking.loan:Loan._hand_in": hand_in_as_unsent},
         ("illegal", "duplicate", "indefinite"),
         lambda scenario: scenario.clients > 1,
     ),

@@ -11,6 +11,7 @@ from paxoskv.sim.system.disk import CHANNELS
 from sim.system.scripted import run
 
 PROBATION = "client.policy.probation:Probation."
+HEALTH = "client.policy.health:Health."
 rules = Rules()
 catches = rules.catches
 
@@ -204,6 +205,41 @@ def test_a_busy_key_is_no_longer_forwarded_once_its_owner_has_stopped_writing():
             before = forwards(node)
             await increment(clients[node], 0.05, stage)
             assert forwards(node) == before > 0
+
+    run_with_even_disks(script)
+
+
+@catches("own delay", "blames_the_node", HEALTH + "_judge", "speed.best_s, unread_s)", "speed.best_s)", 0.015, False)
+@pytest.mark.parametrize("is_read", [False, True], ids=["put", "get"])
+@pytest.mark.parametrize("wait_s", [0.015, 0.08])
+def test_a_worker_that_waits_for_a_core_neither_hedges_nor_leaves_its_node(wait_s, is_read):
+    async def script(stage, kv):
+        calls = []
+        async with stage.connect(on_call=calls.append) as worker:
+            for number in range(20):
+                await (worker.get("key/0") if is_read else worker.put("key/0", number))
+            loop = asyncio.get_running_loop()
+            for number in range(60):
+                loop.call_later(0.00001, loop.pause, wait_s)  # The reply arrives while the process is not running.
+                await (worker.get("key/0") if is_read else worker.put("key/0", number))
+                assert not any(link.state(is_read) for link in worker._router.links), f"blamed after {number} calls"
+        assert min(call.duration for call in calls[20:]) >= wait_s
+        assert {call.attempts for call in calls} == {1}
+
+    run_with_even_disks(script)
+
+
+def test_a_worker_that_waits_for_a_core_still_leaves_a_node_that_is_far_slower():
+    async def script(stage, kv):
+        await write_for(stage, [kv], 0.3)
+        loop = asyncio.get_running_loop()
+        stage.world.network.slow[stage.here.address, stage.host(1).address] = 0.015
+        with repeating(lambda: loop.pause(0.002), 0.003):
+            for number in range(100):
+                await kv.put("key/0", number)
+                if first_choice(kv) != 1:
+                    return
+        pytest.fail("the calls stayed on the slow node")
 
     run_with_even_disks(script)
 
