@@ -145,7 +145,7 @@ async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
     node: Node, monkeypatch: pytest.MonkeyPatch, offset_s: float
 ) -> None:
     """On macOS, uvloop's clock and time.monotonic() diverge during sleep."""
-    monkeypatch.setattr("paxoskv.wire.net.machine.real_monotonic", lambda: time.monotonic() + offset_s)
+    monkeypatch.setattr("paxoskv.wire.net.machine.Machine.monotonic", lambda _: time.monotonic() + offset_s)
     monkeypatch.setattr(PaxosEngine, "deadline", lambda _: node.context.now() + 1000)
     node.driver._set_timer()
     assert node.driver._timer is not None

@@ -25,6 +25,9 @@ class Machine:
     """Stateless, so forked processes never draw the same numbers. Cryptographically secure."""
     clients_max: int | None = None
     """A node's connection limit, if not derived from the process's file limit. It affects the size of heartbeats."""
+    monotonic: Callable[[], float] = staticmethod(real_monotonic)
+    """Returns seconds on a clock that never steps. The loop's clock is coarser and may have another origin.
+    A node reads it about twenty times for a lone request, so it runs no Python code."""
 
     def byte_source(self, seed: int) -> Callable[[int], bytes]:
         """Return a source of random bytes for frequent use. On the real machine it has no state in this process.
@@ -32,10 +35,6 @@ class Machine:
         A simulated machine derives it from `seed`, so that the number of draws does not change the rest of a run.
         """
         return os.urandom if self.rng is Machine.rng else random.Random(seed).randbytes
-
-    def monotonic(self) -> float:
-        """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""
-        return real_monotonic()
 
     def cpu_s(self) -> float:
         """Return the CPU time that the calling thread has used."""
