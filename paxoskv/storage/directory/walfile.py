@@ -8,7 +8,8 @@ that is missing, truncated, corrupt or another database's. `integrity` uses four
   mean that a durable one is corrupt.
 - A frame with a later salt than the header's means that the header is stale.
 
-Corruption of the very last commit cannot be detected without a current index.
+Without a current index, corruption of the very last commit cannot be detected. Nor can that of the frame header that
+ends the commit before it, which makes both look like one torn commit.
 """
 
 import contextlib
@@ -36,7 +37,10 @@ _INDEX_BLOCK_BYTES: Final = 32768
 _WORD: Final = 1 << 32
 _SECTOR_BYTES: Final = 512
 _RESTARTS_MAX: Final = 16
-"""How far a frame's salt can be ahead of a stale header. It is small, because a WAL's first salt is random."""
+"""How far any frame's salt can be ahead of a stale header. It is small, because the frames that have reserved the WAL's
+space have a random salt."""
+_RESTARTS_OF_COMMIT_MAX: Final = 1 << 20
+"""The same for a frame that ends a commit, which none of those does. A WAL restarts after a few megabytes."""
 
 
 class Frame(NamedTuple):
@@ -101,16 +105,20 @@ class Log:
     def has_later_frames(self) -> bool:
         """Whether a frame belongs to a later WAL. SQLite syncs a new header first, so that write has been lost."""
         restarts = int.from_bytes(self.salt[:4], "big")
+        # A restart counts up the salt's first half, and draws a new second half. These sets have second halves.
+        later, others = set(), {self.salt[4:]}
         with self.path.open("rb", buffering=0) as file:
             file.seek(HEADER_BYTES)
             while len(header := file.read(_FRAME.size)) == _FRAME.size:
-                _, _, salt = _FRAME.unpack(header)
+                _, pages_after_commit, salt = _FRAME.unpack(header)
                 ahead = (int.from_bytes(salt[:4], "big") - restarts) % _WORD
-                # A restart also replaces the second half, which a flipped bit in the first does not.
-                if 0 < ahead <= _RESTARTS_MAX and salt[4:] != self.salt[4:]:
-                    return True
+                if not 0 < ahead <= _RESTARTS_OF_COMMIT_MAX:
+                    others.add(salt[4:])
+                elif pages_after_commit or ahead <= _RESTARTS_MAX:
+                    later.add(salt[4:])
                 file.seek(FRAME_HEADER_BYTES - _FRAME.size + self.page_bytes, os.SEEK_CUR)
-        return False
+        # A frame with a flipped bit in the first half shares the second with the other frames of its WAL.
+        return bool(later - others)
 
     def pages(self) -> set[int]:
         """Return the numbers of the pages that have a frame with the current salt."""

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 import sqlite3
+import struct
 from collections import Counter
 from unittest import mock
 
@@ -192,7 +193,7 @@ async def lose_the_header_beside_the_index_of_an_earlier_wal(killed):
     await killed.run()
     killed.damage(killed.flip(17), killed.earlier_index)
     assert killed.outcome() == "unmarked"
-    with mock.patch.object(walfile, "_RESTARTS_MAX", 0):  # As if the WAL had restarted many times since.
+    with mock.patch.object(walfile, "_RESTARTS_OF_COMMIT_MAX", 0):  # As if no later frame were left.
         assert killed.outcome() == "unmarked"
 
 
@@ -211,6 +212,27 @@ async def lose_that_write_when_few_earlier_frames_remain(killed):
     await killed.run()
     killed.damage({0: killed.earlier_wal[:PAGE]}, b"")
     assert killed.outcome() == "unmarked"
+
+
+async def lose_every_write_of_the_header(killed):
+    """The header is that of a WAL from a thousand restarts ago."""
+    await killed.run()
+    header = bytearray(killed.earlier_wal[: walfile.HEADER_BYTES])
+    header[16:20] = ((int.from_bytes(header[16:20]) - 1000) % 2**32).to_bytes(4)
+    header[24:] = struct.pack(">II", *walfile._sum(header[:24], ">" if header[3] & 1 else "<"))
+    killed.damage({0: bytes(header)}, b"")
+    assert killed.outcome() == "unmarked"
+
+
+async def flip_a_bit_in_the_salt_of_a_dead_frame(killed):
+    """A frame that is left from the earlier WAL then seems to be from a later one."""
+    await killed.run()
+    salt_at = header_of(killed.frames + 3) + 8
+    later = (int.from_bytes(killed.files[WAL][16:20]) + 1) % 2**32
+    killed.damage({})
+    intact = killed.outcome()
+    killed.damage({salt_at: later.to_bytes(4)})
+    assert killed.outcome() == intact != "unmarked"
 
 
 async def tear_the_first_commit_twice(killed):
@@ -261,6 +283,7 @@ async def truncate_a_damaged_wal(killed):
 WALS = "paxoskv.storage.directory.damaged_wal:"
 APPLY = WALS + "_apply_frames"
 CHECK_WAL = "paxoskv.storage.directory.integrity:_check_wal"
+LATER = "paxoskv.storage.directory.walfile:Log.has_later_frames"
 MUTANTS = {
     Mutant("lost pages stay stale", "H11", APPLY, "page > 1 and is_exact", "False"): lose_the_last_write_of_metadata,
     Mutant("an unknown page is harmless", "H11", APPLY, "page is None and is_exact", "False"): (
@@ -283,6 +306,12 @@ MUTANTS = {
     ),
     Mutant("a stale header passes", "H11", CHECK_WAL, "log.has_later_frames()", "False"): (
         lose_that_write_when_few_earlier_frames_remain
+    ),
+    Mutant("a header is stale for a few restarts only", "H11", LATER, "pages_after_commit or ", ""): (
+        lose_every_write_of_the_header
+    ),
+    Mutant("a damaged salt is a later WAL's", "V6", LATER, "later - others", "later"): (
+        flip_a_bit_in_the_salt_of_a_dead_frame
     ),
     Mutant("two torn commits are damage", "V6", WALS + "survey", "len(ends) == 2", "False"): (
         tear_the_first_commit_twice
