@@ -28,7 +28,8 @@ from paxoskv.core.retry import WriteIds
 from paxoskv.wire.net.machine import real_monotonic
 
 LONE_CALLS: Final = 8
-"""A loan costs about as much as a queued call, so it takes this many in a row that no other call has overlapped."""
+"""A loan costs about as much as a queued call, so it takes this many calls since the last one that no other call has
+overlapped. A loan that has served that long is thus replaced at once."""
 
 
 class BlockingCaller(KeyOperations):
@@ -65,13 +66,11 @@ class BlockingCaller(KeyOperations):
         loan = self._loans.get(link)
         if loan is None and link is not None and self._lone_calls >= LONE_CALLS:
             loan, now = self._borrow(link, now), real_monotonic()
-        lone_calls = self._lone_calls
         reply = None if loan is None else self._call_directly(loan, operands, seconds, now, report)
         if reply is None:
             thread.check_caller()
             reply = thread.run_operation(operands, seconds, None, report)
-        # This call may have ended a loan itself, which is no reason to do without the next one.
-        self._lone_calls = lone_calls + 1 if link is not None and self._called_at == called_at else 0
+        self._lone_calls = self._lone_calls + 1 if link is not None and self._called_at == called_at else 0
         if reply[0] >= CONDITION_FAILED:
             raise error_of(reply[0], reply[1], reply[2], "")
         return reply
@@ -80,10 +79,8 @@ class BlockingCaller(KeyOperations):
         """Return a new loan, unless the loop has work for the connection."""
         if not can_lend(link, now + self._clock_offset_s):
             return None
-        loan = self.thread.run(self._lend(link)) if has_channels() else None
-        if loan is None:
-            self._lone_calls = 0
-        return loan
+        self._lone_calls = 0
+        return self.thread.run(self._lend(link)) if has_channels() else None
 
     async def _lend(self, link: Link) -> Loan[SocketChannel] | None:
         first_attempts = self.thread.client._first_attempts
@@ -92,12 +89,8 @@ class BlockingCaller(KeyOperations):
         now, self._clock_offset_s = first_attempts.loop.time(), self.thread.clock_offset_s()
         if self._router.has_sent and can_lend(link, now) and link.connection is not None and link.connection.is_idle:
             with contextlib.suppress(OSError):
-                self._loans[link] = Loan(first_attempts, link, SocketChannel, partial(self._record_end, link))
+                self._loans[link] = Loan(first_attempts, link, SocketChannel, partial(self._loans.pop, link))
         return self._loans.get(link)
-
-    def _record_end(self, link: Link) -> None:
-        del self._loans[link]
-        self._lone_calls = 0
 
     def _call_directly(
         self, loan: Loan[SocketChannel], operands: Operands, seconds: float, now: float, report: Report | None

@@ -14,6 +14,7 @@ from types import BuiltinFunctionType
 
 from paxoskv.client.green import native_thread_starter
 from paxoskv.client.nodes.connection import Connection
+from paxoskv.wire.net.sockets import socket_input_age_s
 
 
 def has_channels() -> bool:
@@ -31,6 +32,7 @@ class SocketChannel:
         self._socket = own = socket.socket(fileno=os.dup(connection.transport.get_extra_info("socket").fileno()))
         own.setblocking(False)
         self.recv, self.shutdown = own.recv, own.shutdown
+        self.unread_s = partial(socket_input_age_s, own)
         self._bell = os.eventfd(0)
         """Becomes readable at the end of the loan. It stays open for as long as the borrower may wait for it."""
         self._poll = select.poll()

@@ -56,6 +56,9 @@ class Channel(Protocol):
 
     def recv(self, size: int, /) -> bytes: ...
 
+    def unread_s(self) -> float:
+        """See `NodeStream.unread_s`. Under uvloop, a signal's exception in that could close the loop's socket."""
+
     def shutdown(self, how: int, /) -> None: ...
 
     def close(self) -> None: ...
@@ -176,7 +179,7 @@ class Loan[ChannelT: Channel]:
             self._sample_at = now + CHECK_S  # The loop does not check a lent connection.
             self.link.health.request_samples()
         if answer.id == attempt.identifier and (reply := attempt.accept(answer)) is not None:
-            attempt.record_results(1, now)
+            attempt.record_results(1, now, self.channel.unread_s)
             return reply
         self._unanswered.append(attempt)
         return None

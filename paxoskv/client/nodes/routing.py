@@ -327,13 +327,24 @@ class Router:
     def _chosen_for(self, is_read: bool) -> Link | None:
         return self._chosen or (None if is_read else self._leader)
 
-    def record_latency(self, link: Link, request_class: int, seconds: float, now: float, replies: int = 1) -> None:
-        """Add a small request's latency, which stands for this many replies, to the estimates that are due."""
+    def record_latency(
+        self,
+        link: Link,
+        request_class: int,
+        seconds: float,
+        now: float,
+        replies: int = 1,
+        get_unread_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """Add a small request's latency, which stands for this many replies, to the estimates that are due.
+
+        `get_unread_s` asks the socket that has delivered the reply (see `NodeStream.unread_s`).
+        """
         if not self.hedging.record_sample(link, self.links, request_class, seconds, now, replies):
             return
         is_read = request_class == READ
-        is_chosen, connection = link is self._chosen_for(is_read), link.connection
-        unread_s = connection.unread_s() if connection is not None and link.health.may_be_slow(is_read, seconds) else 0
+        is_chosen = link is self._chosen_for(is_read)
+        unread_s = get_unread_s() if link.health.may_be_slow(is_read, seconds) else 0.0
         if self._topology.is_preferring and not is_chosen:
             link.health.record_turn(is_read, seconds, now, self.links, unread_s)
         elif link.health.samples[is_read]:

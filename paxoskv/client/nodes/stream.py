@@ -53,8 +53,7 @@ class NodeStream(ReceivingProtocol):
 
     def unread_s(self) -> float:
         """Return for how long the input that has just been read had waited for this process, at the least."""
-        transport = self._transport
-        return 0.0 if transport is None else newest_input_age_s(transport)
+        return 0.0 if self._transport is None else newest_input_age_s(self._transport)
 
     def send_frame(self, frame: tuple[object, ...]) -> None:
         """Send one frame now, unless the connection is closing."""

@@ -56,6 +56,7 @@ class _Channel(asyncio.BufferedProtocol):
         self._on_input: Callable[[], None] = lambda: None
         self.on_end: Callable[[], None] = lambda: None
         self._has_ended = False
+        self.unread_s = connection.unread_s
 
     def begin_call(self) -> None:
         self.close()

@@ -50,16 +50,18 @@ def newest_input_age_s(transport: asyncio.BaseTransport) -> float:
     return 0.0 if info is None else info[1] / 1000
 
 
+def socket_input_age_s(connection: socket.socket) -> float:
+    """The same for an open socket on Linux."""
+    age_ms: int = _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))[1]
+    return age_ms / 1000
+
+
 def _read_tcp_info(transport: asyncio.BaseTransport) -> tuple[int, ...] | None:
-    if sys.platform != "linux":
-        return None
-    try:
-        connection = transport.get_extra_info("socket")
-        return _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
-    except (OSError, struct.error) as error:
-        if isinstance(error, OSError) and error.errno is None:
-            raise  # It comes from a signal handler of the application, such as an alarm's TimeoutError.
-        return None
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError, struct.error):
+            connection = transport.get_extra_info("socket")
+            return _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
+    return None
 
 
 def _is_ready(transport: asyncio.BaseTransport, events: int) -> bool:

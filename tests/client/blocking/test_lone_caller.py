@@ -227,6 +227,10 @@ def test_a_borrower_that_reads_its_replies_late_does_not_blame_the_node(plain, k
     monkeypatch.setattr("paxoskv.client.policy.health._SLOW_ANSWERS", 10**9)
     with plain.connect() as kv:
         link = borrow(kv, key).link
+        for _ in range(20):
+            kv.incr(key)  # The node's best time is the baseline.
+        link.health._speeds[False].slow_answers = 0
+        monkeypatch.setattr("paxoskv.client.nodes.stream.newest_input_age_s", None)  # Only the loop may call it.
         wait = SocketChannel.wait
         monkeypatch.setattr(SocketChannel, "wait", lambda *given: (wait(*given), time.sleep(0.3))[0])
         for _ in range(3):
@@ -259,7 +263,7 @@ def test_close_from_another_thread_ends_a_waiting_call(cluster, plain, key, stea
         kv.close()
         assert type(call.exception(WAIT_S)) is (paxoskv.ClientClosed if is_read else paxoskv.OutcomeUnknown)
     del call, lent
-    assert len(os.listdir("/dev/fd")) <= descriptors + 2, "the error's traceback may still hold one pipe"
+    assert len(os.listdir("/dev/fd")) <= descriptors + 2, "the error's traceback may still hold one descriptor"
 
 
 def interrupt():
@@ -596,9 +600,19 @@ def test_a_lone_caller_keeps_learning_the_nodes_time(plain, key, monkeypatch):
         assert borrow(kv, key).connection is connection
 
 
+def test_calls_that_no_loan_can_complete_rarely_ask_for_one(plain, key, steady, monkeypatch):
+    monkeypatch.setattr(loan.Loan, "_complete", lambda *_: None)
+    with plain.connect(prefer=0) as kv, mock.patch.object(caller, "Loan", wraps=loan.Loan) as lend:
+        for _ in range(10 * caller.LONE_CALLS):
+            kv.get(key)
+        assert 0 < lend.call_count <= 10
+
+
 def test_a_call_that_was_handed_over_costs_no_further_queued_calls(plain, key, steady):
     with plain.connect(prefer=0) as kv:
         first = borrow(kv, key)
+        for _ in range(caller.LONE_CALLS):
+            kv.get(key)
         first._complete = lambda *_: None
         assert kv.incr(key).value == 1
         assert first.has_ended

@@ -42,7 +42,8 @@ class Workers(Scenario):
         pauses_ms, counts = trial.pace.pick(((0, PAUSE_MS), COUNTS), ((0,), _QUICK_COUNTS))
         for pause_ms, op, count in itertools.product(pauses_ms, OPERATIONS, counts):
             load = replace(_LOAD, clients=count, read_ratio=float(op == "get"), pause_s=pause_ms / 1000)
-            trial.sample(point_of(count, op, pause_ms), load)
+            # A client settles after some calls, which a worker that pauses takes longer to make.
+            trial.sample(point_of(count, op, pause_ms), replace(load, warmup_s=_LOAD.warmup_s + 14 * load.pause_s))
 
     def tables(self, results: Results) -> list[Table]:
         return [*_tables(0, "back to back"), *_tables(PAUSE_MS, f"with pauses of {PAUSE_MS} ms")]
