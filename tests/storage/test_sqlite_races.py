@@ -63,6 +63,19 @@ async def test_a_page_keeps_keys_whose_records_grow_during_the_scan(
     assert [key for key, _ in await scan_all(storage)] == [*growing, b"untouched"]
 
 
+@pytest.mark.parametrize(("count", "rows_max"), [(0, 32), (13, 32), (32, 288), (200, 288), (288, 1000), (900, 1000)])
+async def test_a_range_gets_one_page_and_reads_few_rows_beyond_its_end(sqlite_kit, monkeypatch, count, rows_max):
+    storage = await sqlite_kit.open()
+    records = [(b"%04d" % number, bytes(20)) for number in range(1000)]
+    await storage.write_records(records)
+    verified, verify = [], record_reader.RecordReader._verify_page
+    monkeypatch.setattr(
+        record_reader.RecordReader, "_verify_page", lambda self, rows: verified.extend(rows.keys) or verify(self, rows)
+    )
+    assert await storage.scan(b"", b"%04d" % count, b"") == (records[:count], None)
+    assert len(verified) <= rows_max
+
+
 @pytest.mark.parametrize("seed", range(6))
 async def test_reads_are_correct_during_checkpoints(
     sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -34,8 +34,12 @@ LOAD_ROWS_MAX = 2000
 SCAN_BYTES = 256 << 10
 SCAN_ROWS = 256
 """Rows in the first read of a scan page."""
+_RANGE_ROWS = 32
+"""The same for a long page of a range with an end. A read does not stop at that end, and most ranges are short."""
+_GROWTH = 8
+"""A further read takes at most this multiple of the rows that the page has so far."""
 SCAN_ROWS_MAX = LOAD_ROWS_MAX
-"""Maximum rows in a page. Pages of small records are extended by a second read, to save round trips."""
+"""Maximum rows in a page. Pages of small records are extended by further reads, to save round trips."""
 COUNTED_ROWS_MAX = 20_000
 """Up to this many rows, the index is counted before a key is called absent. That reads about a hundred pages."""
 POLL_S = 0.01
@@ -263,14 +267,16 @@ class RecordReader:
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         limit = SCAN_ROWS_MAX if limit is None else min(limit, SCAN_ROWS_MAX)
         rows = self._rows_for_keys(min(limit, SCAN_ROWS))
+        if end is not None and limit > SCAN_ROWS:
+            rows = min(rows, _RANGE_ROWS)
         found, size, has_more = await self._page(start or b"\0", end, rows, record_min, heads)
         self._record_key_sizes(found)
-        if has_more and len(found) < limit and size < SCAN_BYTES // 2:
+        while has_more and len(found) < limit and size < SCAN_BYTES // 2:
             limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
-            more, _, has_more = await self._page(
-                next(reversed(found)) + b"\0", end, limit - len(found), record_min, heads
-            )
+            rows = min(limit - len(found), _GROWTH * len(found))
+            more, more_size, has_more = await self._page(next(reversed(found)) + b"\0", end, rows, record_min, heads)
             found.update(more)
+            size += more_size
         if long := [key for key, record in found.items() if record is None]:
             loaded = await self.load(long)
             while suspects := [key for key in long if key not in loaded and self._damage.is_suspect(key)]:
