@@ -77,8 +77,11 @@ class ControlPlane:
     def _is_ready(self):
         try:
             return self._opener.open(self._request("GET", "/readyz"), timeout=10).close() is None
+        except urllib.error.HTTPError as error:
+            error.close()
         except OSError:
-            return False
+            pass
+        return False
 
     def _request(self, method, path, body=None):
         kind = "application/strategic-merge-patch+json" if method == "PATCH" else "application/json"

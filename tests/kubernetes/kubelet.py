@@ -6,7 +6,6 @@ Names follow the real EndpointSlices, as in CoreDNS. A Service's name gives its 
 """
 
 import base64
-import contextlib
 import math
 import os
 import re
@@ -14,6 +13,7 @@ import shutil
 import signal
 import threading
 import time
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
@@ -56,8 +56,13 @@ class Probe:
 
     def _ask(self):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with contextlib.suppress(OSError), opener.open(self._url, timeout=self.spec["timeoutSeconds"]):
-            return True
+        try:
+            with opener.open(self._url, timeout=self.spec["timeoutSeconds"]):
+                return True
+        except urllib.error.HTTPError as error:
+            error.close()
+        except OSError:
+            pass
         return False
 
 
