@@ -98,8 +98,10 @@ def test_a_damaged_node_is_restarted_and_keeps_its_place_under_a_new_id(tmp_path
             kv.put_many({f"other {number}": bytes(100_000) for number in range(40)})  # These evict it.
         assert program("compact", "--endpoints", ",".join(endpoints), "--timeout", "60").returncode == 0
         with (folder / "node-3" / datafile.FILE).open("r+b") as file:
-            file.seek(file.read().rindex(b"precious precious"))
-            file.write(b"q")
+            # The node would repair a row or a page. Without its metadata, it must rejoin.
+            size = len(file.read())
+            file.seek(4096)
+            file.write(bytes(size - 4096))
         with suppress(paxoskv.PaxosKVError), paxoskv.sync.connect(endpoints[2], discover=False, timeout=2) as kv:
             list(kv.scan())
         assert "and restarts; see " in cluster.until("node 3 has found its files damaged")
