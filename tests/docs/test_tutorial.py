@@ -166,7 +166,8 @@ def test_the_freeze_causes_the_failover_that_the_tutorial_describes(seed):
         assert busy not in successors
         assert calls[0].attempts > 1
         if mode == "paxos":
-            assert [busy, *successors] == list(cluster.endpoints[:2])
+            # With slow disks, the first call may be hedged a second time, and node 3 may answer it.
+            assert [busy, *{call.node for call in calls[1:]}] == list(cluster.endpoints[:2])
             assert [call.attempts for call in calls[1:]] == [1] * 39
         slowest_s[mode] = max(call.duration for call in calls)
 
