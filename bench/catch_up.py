@@ -50,6 +50,7 @@ def _cluster_without_node_3(keys: int) -> Iterator[LocalCluster]:
         cluster = LocalCluster(prepare(Path(folder), 3, free_base_port(3), "paxos", 3))
         try:
             cluster.start_all()
+            asyncio.run(_wait_until_caught_up(cluster, 3, 0, without=3))  # Founding the cluster needs all nodes.
             cluster.stop(3)
             asyncio.run(fill())
             for node in (1, 2):
