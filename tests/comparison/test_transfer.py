@@ -21,6 +21,7 @@ def test_systems_without_transactions_are_left_out():
         "leaderless-gateway-compiled",
         "pysyncobj",
         "redis",
+        "redis-py",
     }
 
 
