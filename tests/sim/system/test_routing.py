@@ -143,6 +143,7 @@ def delayed_replies(monkeypatch, seconds_by_node):
 
     with monkeypatch.context() as patch:
         patch.setattr(Connection, "_answered", delay)
+        patch.setattr(Connection, "unread_s", lambda _: 0.0)  # The delay stands for the node's, not for the client's.
         yield
 
 
