@@ -28,8 +28,8 @@ from paxoskv.core.retry import WriteIds
 from paxoskv.wire.net.machine import real_monotonic
 
 LONE_CALLS: Final = 8
-"""A loan costs about as much as a queued call, so it takes this many calls since the last one that no other call has
-overlapped. A loan that has served that long is thus replaced at once."""
+"""The number of calls in a row, none overlapped by another, that must precede each new loan. Creating a loan costs
+about as much as a queued call. Calls on the previous loan count, so a long loan is replaced at once."""
 
 
 class BlockingCaller(KeyOperations):

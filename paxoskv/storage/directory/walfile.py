@@ -40,7 +40,7 @@ _RESTARTS_MAX: Final = 16
 """How far any frame's salt can be ahead of a stale header. It is small, because the frames that have reserved the WAL's
 space have a random salt."""
 _RESTARTS_OF_COMMIT_MAX: Final = 1 << 20
-"""The same for a frame that ends a commit, which none of those does. A WAL restarts after a few megabytes."""
+"""The same limit for a frame that ends a commit. It can be large, because the frames that reserve space end none."""
 
 
 class Frame(NamedTuple):
