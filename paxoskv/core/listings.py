@@ -1,4 +1,4 @@
-"""The keys that storage has returned for recent short pages, so that hot ranges can be scanned without it."""
+"""The keys that storage has returned for recent pages, so that hot ranges can be scanned without it."""
 
 from bisect import bisect_left, bisect_right
 from typing import Final

@@ -8,6 +8,7 @@ the whole scan is always returned.
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Sequence
+from functools import partial
 from heapq import merge
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
@@ -55,6 +56,10 @@ class Item(NamedTuple):
     value: bytes | None
     version: int
     expires_at: int
+
+
+# A named tuple's own constructor is a Python function.
+_new_item: Final[Callable[[tuple[bytes, bytes | None, int, int]], Item]] = partial(tuple.__new__, Item)
 
 
 class ScanOperation(Operation):
@@ -244,6 +249,7 @@ class _PageRequest(NamedTuple):
     heads: bool
     assumes_resident: bool
     """Values are needed, but only headers are requested because the records are probably all resident."""
+    uses_listings: bool
 
 
 class LocalPages:
@@ -285,35 +291,41 @@ class LocalPages:
         now: float,
         limit: int | None = None,
         heads: bool = False,
+        is_awaited: bool = False,
     ) -> None:
         """Call `found` with up to `limit` keys from `start` on. That may be at once, or never if the disk hangs.
 
-        Only a limit below FEW_KEYS is served at once, so background passes neither recurse nor fill the listings.
-        With `heads`, stored records may be cut to HEAD_BYTES.
+        Only a page that a client waits for (`is_awaited`), or one with a limit below FEW_KEYS, is served at once. So
+        background passes neither recurse nor fill the listings. With `heads`, stored records may be cut to HEAD_BYTES.
         """
         self._used_at = now
         if len(self._waiting) >= _PAGES_WAITING_MAX:
             return
         assumes_resident = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
-        request = _PageRequest(start, end, limit, found, heads, assumes_resident)
+        uses_listings = is_awaited or (limit is not None and limit < FEW_KEYS)
+        request = _PageRequest(start, end, limit, found, heads, assumes_resident, uses_listings)
         if not self._serve_from_listings(request):
             self._waiting.append(request)
             self._begin()
 
     def _serve_from_listings(self, request: _PageRequest) -> bool:
         """Deliver the page at once if its keys are known and all their records are resident."""
-        order, limit = self._records.order, request.limit
-        if order is None or not limit or limit >= FEW_KEYS:
+        order, limit = self._records.order, self._keys_max(request.limit)
+        if order is None or not limit or not request.uses_listings:
             return False
         stored = order.listings.first(request.start, request.end, limit)
         if stored is None:
             return False
         newer = order.first(request.start, stored[-1] if len(stored) == limit else request.end, limit)
-        keys = sorted({*stored, *newer})[:limit] if newer else stored
+        # The dictionary keeps two sorted runs, which the sort only merges.
+        keys = sorted(dict.fromkeys(stored + newer))[:limit] if newer else stored
         if not self._records.resident.has_all(keys):
             return False
         request.found(keys, {}, after(keys[-1]) if len(keys) == limit else None)
         return True
+
+    def _keys_max(self, limit: int | None) -> int:
+        return self._capacity.page_keys if limit is None else min(limit, self._capacity.page_keys)
 
     def _begin(self) -> None:
         """Send waiting requests to storage. An index rebuild first waits for the requests that use the old index."""
@@ -355,10 +367,10 @@ class LocalPages:
         resident = self._records.resident
         while self.ready:
             number, request, records, beyond = self.ready.popleft()
-            start, end, limit, found, _, assumes_resident = request
+            start, end, limit, found, _, assumes_resident, uses_listings = request
             blobs = dict(records)
             until = end if beyond is None else after(beyond)
-            most = self._capacity.page_keys if limit is None else min(limit, self._capacity.page_keys)
+            most = self._keys_max(limit)
             memory = order.first(start, until, most)
             unsaved: list[bytes] = []
             for key in memory:
@@ -370,7 +382,7 @@ class LocalPages:
             if assumes_resident and not self._was_in_memory:
                 self._waiting.appendleft(request._replace(assumes_resident=False))
                 continue
-            if self._was_in_memory and limit is not None and limit < FEW_KEYS:
+            if self._was_in_memory and uses_listings:
                 order.listings.add(start, until, sorted([key for key, _ in records]))
             next_start = until if beyond is not None else None
             # The two lists are disjoint and sorted, so this is a merge.
@@ -450,7 +462,7 @@ class PageBuilder:
             while self._left and len(window) < self._gets_max and self._size <= self._page_bytes:
                 key, known = self._left.popleft()
                 if known is not None:
-                    self._take(key, *known)
+                    self._take(key, known[0], known[1], known[2])  # mypyc calls directly only without `*`.
                 elif not is_in_slots(key, operation.unread):
                     window.append(key)
             self._waits = len(window)
@@ -471,10 +483,10 @@ class PageBuilder:
         if value is None:
             return
         if self._operation.keys_only:
-            self._items.append(Item(key, None, version, expires_at))
+            value = None
         else:
-            self._items.append(Item(key, value, version, expires_at))
             self._size += len(value)
+        self._items.append(_new_item((key, value, version, expires_at)))
 
     def _end(self) -> None:
         """Answer the scan, cutting the page to size: the last reads may have far exceeded it."""

@@ -46,6 +46,7 @@ class Scanner:
             self._context.now,
             operation.limit,
             operation.keys_only,
+            is_awaited=True,
         )
 
     def _found(

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -166,6 +167,27 @@ def test_short_pages_request_only_heads_while_their_records_are_resident() -> No
     assert found[-1] == ([b"a"], {})
     assert [heads_asked_for(b"b"), heads_asked_for(b"b")] == [[True, False], [False]]
     assert found[-2:] == [([b"b"], {b"b": b"whole"})] * 2
+
+
+@pytest.mark.parametrize("limit", [None, 1000])
+@pytest.mark.parametrize("is_awaited", [True, False])
+def test_a_long_page_of_resident_keys_is_read_from_storage_once_if_a_client_waits_for_it(limit, is_awaited):
+    records, asked, found = Records(1 << 20), [], []
+    pages = LocalPages(records, asked.append, Capacity(page_keys=3))
+    for key in (b"a", b"c", b"d"):
+        records.add(Record(key))
+
+    def request(start):
+        pages.page(start, b"z", lambda keys, _, rest: found.append((keys, rest)), 1.0, limit, is_awaited=is_awaited)
+
+    request(b"")
+    pages.scanned(asked.pop().number, [(b"a", b"A"), (b"c", b"C"), (b"d", b"D")], None)
+    pages.advance()
+    records.mark_dirty(records.add(Record(b"b")))
+    request(b"")
+    request(b"c\0")
+    assert len(asked) == (0 if is_awaited else 2)
+    assert found[1:] == ([([b"a", b"b", b"c"], b"c\0"), ([b"d"], None)] if is_awaited else [])
 
 
 def test_a_record_saved_and_evicted_before_the_request_comes_from_the_stored_page() -> None:

@@ -4,14 +4,15 @@ Each node returns a page of its keys and accepted versions, and a page needs a q
 that a quorum of the key's replicas reports is chosen. Other keys, and expired or guarded ones, get a normal read. Every
 quorum includes a replica that has each key chosen before the scan began.
 
-A long page costs each node a read of its disk, so it is first requested only from the nodes that answered the last one.
-If one of them is late, the others are asked too, and take its place for the following pages.
+A long page can cost each node a read of its disk, so it is first requested only from the nodes that answered the last
+one. If one of them is late, the others are asked too, and take its place for the following pages.
 
 A watch's scan leaves out the replica sets that have no quorum, and says so (watch.md).
 """
 
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any
 from zlib import crc32
@@ -137,9 +138,8 @@ class Scanner(Component):
         operation = scan.operation
         if not scan.reads_own and self._context.serving and not self._context.joining:
             scan.reads_own = True
-            self.read(
-                operation.key, operation.end, operation.limit, operation.keys_only, lambda *page: self._own(scan, *page)
-            )
+            then = partial(self._own, scan)
+            self.read(operation.key, operation.end, operation.limit, operation.keys_only, then, is_awaited=True)
 
     def map_changed(self) -> None:
         """Discard all pages after a change of map, and ask again under the new one (M3)."""
@@ -154,8 +154,9 @@ class Scanner(Component):
         limit: int | None,
         keys_only: bool,
         then: Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None],
+        is_awaited: bool = False,
     ) -> None:
-        """Read a local page and call `then(versions, registers, next key)`. `keys_only` omits the values."""
+        """Read a local page and call `then(versions, registers, next key)`. See `LocalPages.page` for the options."""
         context = self._context
         epoch = context.epoch
 
@@ -169,13 +170,17 @@ class Scanner(Component):
             own: dict[bytes, bytes] = {}
             size = 0
             page_bytes = self._context.capacity.page_bytes
-            durable = zip(*self._acceptor.store.read([key for key in keys if key in resident], use=False), strict=True)
+            cached = [key for key in keys if key in resident]
+            cached_versions, cached_registers = self._acceptor.store.read(cached, use=False)
+            position = 0
             for key in keys:
                 if size > page_bytes:
                     following = key
                     break
-                if key in resident:
-                    version, register = next(durable)
+                is_cached = position < len(cached) and key is cached[position]
+                if is_cached:
+                    version, register = cached_versions[position], cached_registers[position]
+                    position += 1
                     if keys_only:
                         register = register[: registers.HEAD_BYTES]
                 elif key in blobs:
@@ -186,7 +191,7 @@ class Scanner(Component):
                 else:
                     # Evicted during the scan. Version 0 forces a normal read.
                     version, register = 0, registers.EMPTY
-                if not version and (key in resident or key in blobs):
+                if not version and (is_cached or key in blobs):
                     continue  # The record has no accepted value.
                 versions[key] = version
                 own[key] = register
@@ -195,7 +200,7 @@ class Scanner(Component):
                     size += len(register)
             then(versions, own, following)
 
-        self._pages.page(start, end, found, self._context.now, limit, keys_only)
+        self._pages.page(start, end, found, self._context.now, limit, keys_only, is_awaited)
 
     def on_pages(self, sender: int, message: Pages) -> None:
         """Serve a page to a peer."""
@@ -214,7 +219,7 @@ class Scanner(Component):
             size = sum(map(len, chain(page.keys, page.registers.values())))
             self._transit.reply(sender, message.number, page, size)
 
-        self.read(message.start, message.end, message.limit, message.keys_only, found)
+        self.read(message.start, message.end, message.limit, message.keys_only, found, type(message) is Pages)
 
     def peer_restarted(self, peer: int) -> None:
         """Invalidate the requests of the peer's previous incarnation."""
@@ -263,7 +268,10 @@ class Scanner(Component):
         ends = [following for _, following in scan.answers.values() if following is not None]
         following = min(ends, default=None)
         pages = [versions for versions, _ in scan.answers.values()]
-        keys = sorted(dict.fromkeys(chain.from_iterable(pages)))
+        listed: dict[bytes, int] = {}
+        for versions in pages:
+            listed.update(versions)
+        keys = sorted(listed)
         if missing:
             operation.unread |= _slots_of(missing, context.placement.map)
             keys = [key for key in keys if context.placement.replicas(key) in groups]

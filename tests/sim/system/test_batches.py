@@ -443,10 +443,10 @@ def test_a_script_that_does_not_declare_the_only_key_of_its_transaction_writes_i
 def test_the_writes_of_a_client_that_closes_without_reading_all_take_effect(host):
     async def script(stage, kv):
         redis = await connect(stage, host)
-        redis.send(*SETS[:7], "MSET a v b v", "SET c v")
+        redis.send(*SETS[:4], "MSET a v b v", "SET c v")  # Too few for a batch.
         redis.writer.close()
         await asyncio.sleep(0.5)
-        assert len([entry async for entry in kv.scan("")]) == 10
+        assert len([entry async for entry in kv.scan("")]) == 7
 
     run(script)
 
