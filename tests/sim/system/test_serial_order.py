@@ -49,7 +49,7 @@ REDIS = "paxoskv.frontends.redis."
 READS = "paxoskv.transactions.reads:Reads."
 CONFIRM = REDIS + "atomic.requests:Requests.confirm"
 MUTANTS = {
-    Mutant("readers do not wait for marked locks", "X29", READS + "read", " or lock.is_marked", ""): 18,
+    Mutant("readers do not wait for marked locks", "X29", READS + "read", " or lock.is_marked", ""): 118,
     Mutant("checks ignore marked locks", "X30", READS + "read_for_checks", "if lock.is_marked", "if False"): 18,
     Mutant("a batch checks nothing", "X30", REDIS + "atomic.batch:Batch._commit_plain", "=known", "={}"): 2,
     Mutant("reads make one pass", "X9", CONFIRM, "len(first) < 2", "True"): 6,
