@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from paxoskv.client.leases.loss import LeaseLoss
     from paxoskv.client.locks.election import Election
     from paxoskv.client.locks.lock import Lock, Semaphore
+    from paxoskv.client.locks.once import JobRun
     from paxoskv.client.results import ActionResult, Appended, Counter, Entry, Found, Swapped
     from paxoskv.client.store import Event
     from paxoskv.client.transactions.atomic import Atomic
@@ -89,6 +90,7 @@ __all__ = [
     "Event",
     "Found",
     "IntegerOverflow",
+    "JobRun",
     "JsonCodec",
     "Lease",
     "LeaseLoss",
@@ -139,6 +141,7 @@ _EXPORTS = {
     "paxoskv.client.leases.loss": ("LeaseLoss",),
     "paxoskv.client.locks.election": ("Election",),
     "paxoskv.client.locks.lock": ("Lock", "Semaphore"),
+    "paxoskv.client.locks.once": ("JobRun",),
     "paxoskv.client.results": ("ActionResult", "Appended", "Counter", "Entry", "Found", "Swapped"),
     "paxoskv.client.store": ("Event",),
     "paxoskv.client.transactions.atomic": ("Atomic",),

@@ -2,6 +2,7 @@
 
 import math
 from datetime import timedelta
+from enum import Enum
 from typing import Final
 
 from paxoskv.core import operations
@@ -16,6 +17,15 @@ Value = Data | int
 Seconds = float | timedelta
 
 _TIMEOUT_S_MAX: Final = wire.TIMEOUT_MS_MAX / 1000
+
+
+class Omitted(Enum):
+    """The default of an argument for which None means an absent key."""
+
+    OMITTED = 0
+
+
+OMITTED: Final = Omitted.OMITTED
 
 
 def as_seconds(duration: Seconds) -> float:
@@ -61,6 +71,11 @@ def value_of(value: Value, what: str = "value") -> bytes:
     if isinstance(value, str | bytes | bytearray | memoryview):
         return bytes_of(value, what)
     raise BadRequest(f"a {what} is bytes, str or int, not {type(value).__name__}; for other types, use a view")
+
+
+def value_condition(value: Value | None) -> bytes | int:
+    """Return the condition that a key has this value, or for None that it is absent."""
+    return 0 if value is None else value_of(value, "value to compare with")
 
 
 def lifetime_ms_of(ttl: Seconds | None) -> int | None:

@@ -6,12 +6,15 @@ from abc import ABC, abstractmethod
 from paxoskv.client import answers
 from paxoskv.client.answers import Answered
 from paxoskv.client.arguments import (
+    OMITTED,
     Data,
+    Omitted,
     Seconds,
     Value,
     bytes_of,
     expiry_of,
     lifetime_ms_of,
+    value_condition,
     value_of,
     version_of,
 )
@@ -126,21 +129,33 @@ class KeyOperations(ABC):
             return answer[4] / 1000
         return None if answer[1] is None else math.inf
 
-    async def delete(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool:
+    async def delete(
+        self,
+        key: Data,
+        *,
+        if_version: int | None = None,
+        if_value: Value | Omitted | None = OMITTED,
+        timeout: Seconds | None = None,
+    ) -> bool:
         """Delete a key. Deleting an absent key is not an error.
 
         Args:
             key: The key to delete.
             if_version: Delete only if the key has this version.
+            if_value: Delete only if the key has this value. As in `cas()`, `None` stands for an absent key.
             timeout: Seconds allowed, or `None` for the client's default.
 
         Returns:
             Whether the key existed.
 
         Raises:
-            ConditionFailed: The key's version is not `if_version`.
+            ConditionFailed: The key's version is not `if_version`, or its value is not `if_value`.
+            BadRequest: Both conditions were given.
         """
-        status, *_ = await self._call((DELETE, bytes_of(key, "key"), None, version_of(if_version), None, None), timeout)
+        if if_value is not OMITTED and if_version is not None:
+            raise BadRequest("give if_version or if_value, not both")
+        condition = version_of(if_version) if if_value is OMITTED else value_condition(if_value)
+        status, *_ = await self._call((DELETE, bytes_of(key, "key"), None, condition, None, None), timeout)
         return status == operations.OK
 
     async def cas(

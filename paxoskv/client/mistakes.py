@@ -18,6 +18,18 @@ def log_mistake(message: str, error: BaseException | None = None) -> None:
         logging.lastResort.handle(_log.makeRecord(_log.name, logging.WARNING, "", 0, "paxoskv: %s", (message,), info))
 
 
+def log_dropped(shown: str, ending: str) -> None:
+    """Report a handle that was collected while its key is being renewed.
+
+    The renewals go on. The application may mean to hold the key for as long as it runs, and a release by the garbage
+    collector would then break the exclusion.
+    """
+    log_mistake(
+        f"{shown} was dropped without being {ending}, so it is renewed until the client closes. "
+        "Keep a reference to the object for as long as you need it"
+    )
+
+
 def warns_if_compared_with_value[ResultT: type[tuple[Any, ...]]](result: ResultT) -> ResultT:
     """Make a named tuple warn if it is compared with a value, in place of its first field. The outcome is the same.
 

@@ -34,6 +34,7 @@ GROUPS = {
     "transactions": [*methods("snapshot atomic transact"), "Atomic", "Atomic.commit", "ActionResult", "Transaction"],
     "watches": ["Client.watch", "Watch", "Event"],
     "locks": ["Client.lock", "Client.semaphore", "Lock", "Semaphore"],
+    "jobs": ["Client.once_per", "Client.last_run", "JobRun"],
     "elections": ["Client.election", "Election"],
     "leases": ["Client.lease", "Lease", "LeaseLoss"],
     "views": ["Client.view", "View", "ViewEntry", "ViewItem", *COMPACT[1:]],

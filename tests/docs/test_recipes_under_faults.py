@@ -318,16 +318,19 @@ def test_commands_run_once_with_a_frozen_node_and_lost_replies(kv, faults, tmp_p
         (tmp_path / name).write_text(f"#!/bin/sh\necho {name} >> log\n")
         (tmp_path / name).chmod(0o755)
     writes = example("README.md", "$ paxoskv incr") + example("docs/guides/transactions.md", "$ paxoskv txn")
-    markers = b"visits stock locks/migrate locks/report locks/builds config/nginx services/".split()
+    markers = b"visits stock locks/migrate locks/report locks/builds jobs/report#last config/nginx services/".split()
     with faults(*markers), shell(tmp_path) as hosts:
         hosts.path(0, "/etc/nginx/app.conf").parent.mkdir(parents=True)
         for host, command in enumerate(commands(example(COORDINATE, "paxoskv watch"))):
             hosts.start(host, command)
         for command in commands(writes):
             invoke(command)
-        for command in commands(example(COORDINATE, "paxoskv lock")):
+        for command in commands(example(COORDINATE, "paxoskv lock locks/")):
             hosts.run(command)
+        cron_line = example(COORDINATE, "--once-per").removeprefix("0 * * * * ")
+        for _ in range(2):
+            hosts.run(cron_line.replace("1h", "36500d"))
         kv.put("config/nginx", "gzip on;")
         kv.put("services/web", "here")
-        eventually(lambda: sorted(log.read_text().split()) == scripts)
+        eventually(lambda: sorted(log.read_text().split()) == sorted([*scripts, "report.sh"]))
     assert_stored(kv, {"visits": b"10", "stock": b"5", "locks/migrate": None, "locks/report": None})

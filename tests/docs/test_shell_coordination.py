@@ -1,5 +1,6 @@
 """The `paxoskv lock` and `paxoskv watch` examples run in a shell, with scripts for the programs they name."""
 
+import json
 import os
 
 import pytest
@@ -28,11 +29,20 @@ def install_script(path, text):
 def test_commands_run_under_a_lock_and_a_busy_report_is_skipped(hosts, endpoints):
     for name in ("migrate.sh", "report.sh", "make"):
         install_script(hosts.folder / name, 'echo "$PAXOSKV_LOCK_TOKEN"')
-    migrate, report, build = commands(example(GUIDE, "paxoskv lock"))
+    migrate, report, build = commands(example(GUIDE, "paxoskv lock locks/"))
     assert int(hosts.run(migrate)) > 0
     with paxoskv.sync.connect(endpoints, timeout=60) as kv, kv.lock("locks/report", 60), kv.lock("locks/builds", 60):
         assert hosts.run(report, code=3) == ""
         assert int(hosts.run(build)) > 0
+
+
+def test_the_record_of_the_cron_line_says_where_and_how_the_job_ran(hosts):
+    install_script(hosts.folder / "report.sh", "exit 7")
+    hosts.run(example(GUIDE, "--once-per").removeprefix("0 * * * * "), code=7)
+    record = json.loads(hosts.run(example(GUIDE, "#last")))
+    assert (record["result"], record["failure"]) == ("failed", "exit code 7")
+    assert record["holder"].startswith(f"{os.uname().nodename} pid ")
+    assert record["period"].endswith(":00:00Z")
 
 
 def test_commands_run_on_each_change(hosts, endpoints):

@@ -13,14 +13,17 @@ import threading
 import time
 from collections import Counter
 from functools import partial
+from types import SimpleNamespace
 
 import paxoskv.sync
 from harness.manual import read_page
 from harness.victims import busiest_node
 from harness.waiting import eventually_async
+from paxoskv.wire.net.machine import current_machine
 
 BLOCKS = re.findall(r"```py(?:thon)?\n(.*?)```", read_page("docs/guides/coordinate.md"), re.DOTALL)
 EXERCISED = {"follow_settings", "follow_routes", "announce", "track", "migrate", "crawl", "lead"}
+EXERCISED |= {"schedule", "take_or_renew"}
 TTL_S = 10
 """The TTL in all examples."""
 FAULT_S = 4
@@ -93,6 +96,18 @@ async def keep_leading(kv, name, jobs):
         jobs.append((token, name))
 
     await lead(kv, name, job, interval=0.1)
+
+async def keep_scheduling(kv, periods):
+    async def job(lock):
+        periods.append((await kv.last_run("jobs/report")).period)
+
+    await schedule(kv, job, period=1)
+
+async def keep_renewing(kv, name, renewals):
+    while True:
+        if await take_or_renew(kv, "primary", name):
+            renewals.append(name)
+        await sleep(0.2)
 """
 
 
@@ -107,15 +122,24 @@ class Application:
         self.settings = []
         self.addresses = {}
         self.routes = self.is_current = None
-        self.jobs = []
+        self.jobs, self.periods, self.renewals = [], [], []
+        self._is_stopping = False
         self.resources = {name: Resource() for name in LIMITS}
         self.running = {}
         source = "\n".join([*BLOCKS, CALLERS])
         if kind == "blocking":
             source = re.sub(r"\b(async|await) ", "", source)
-        sleep = time.sleep if kind == "blocking" else asyncio.sleep
+        sleep = self._sleep if kind == "blocking" else asyncio.sleep
         self._functions = {"contextlib": contextlib, "paxoskv": paxoskv, "sleep": sleep}
         exec(source, self._functions)
+        self._functions["asyncio"] = SimpleNamespace(sleep=sleep)
+        self._functions["time"] = SimpleNamespace(time=lambda: current_machine().wall_ms() / 1000)
+
+    def _sleep(self, seconds):
+        """End the threads of examples that go on after any error."""
+        if self._is_stopping:
+            raise paxoskv.ClientClosed("the test is over")
+        time.sleep(seconds)
 
     @contextlib.asynccontextmanager
     async def started(self, connect):
@@ -126,12 +150,15 @@ class Application:
         self._start("announce", clients[1], "own", "here:80")
         for number, kv in enumerate(clients):
             self._start("keep_leading", kv, f"candidate {number}", self.jobs)
+            self._start("keep_scheduling", kv, self.periods)
+            self._start("keep_renewing", kv, f"host {number}", self.renewals)
             self._start("keep_migrating", kv, self.resources["migrate"])
             for _ in range(LIMITS["crawl"]):
                 self._start("keep_crawling", kv, self.resources["crawl"])
         try:
             yield self
         finally:
+            self._is_stopping = True
             for resource in self.resources.values():
                 resource.detains = False
             if self.kind == "blocking":
@@ -160,11 +187,16 @@ class Application:
         assert tokens == sorted(set(tokens))
         terms = [token for (token, _), _ in itertools.groupby(list(self.jobs))]
         assert terms == sorted(set(terms)), "each term has one leader, and ends before the next begins"
+        periods = list(self.periods)
+        assert periods == sorted(set(periods)), "each period has at most one run"
 
     async def wait_for_progress(self, number, services):
         """Wait until the watchers have the latest state, and all who contend have made progress since this call."""
         jobs, entries = len(self.jobs), {name: each.entries for name, each in self.resources.items()}
+        periods, renewals = len(self.periods), len(self.renewals)
         goals = {
+            "schedule": lambda: len(self.periods) > periods,
+            "take_or_renew": lambda: len(self.renewals) > renewals,
             "follow_settings": lambda: self.settings[-1:] == [{"number": number}],
             "follow_routes": lambda: self.routes == {b"routes/%d" % number: b"up"} and self.is_current,
             "announce and track": lambda: self.addresses == services,
@@ -232,6 +264,7 @@ async def check_promises_under_faults(app, kv, nodes):
         for _ in range(round(FAULT_S / CHECK_S)):
             assert announced.keys() <= set(app.addresses)
             assert app.jobs[-1] == app.jobs[0], "the first leader still leads"
+            assert len(set(app.renewals)) == 1, "the key that is renewed by hand has not changed hands"
             assert not app.count_losses().total()
             await asyncio.sleep(CHECK_S)
         await expect_progress()

@@ -413,8 +413,11 @@ def _escape_character(character: str) -> str:
 @click.option("--prefix", "is_prefix", is_flag=True, help="Delete every key that starts with KEY, and print how many.")
 @click.option("--all-keys", is_flag=True, help="Allow an empty prefix, which deletes every key in the cluster.")
 @_IF_VERSION
+@click.option("--if-value", metavar="VALUE", help="Require this value of the key. - reads it from standard input.")
 @connection_options
-def delete(key: str | None, is_prefix: bool, all_keys: bool, if_version: int | None, **options: Any) -> None:
+def delete(
+    key: str | None, is_prefix: bool, all_keys: bool, if_version: int | None, if_value: str | None, **options: Any
+) -> None:
     """Delete KEY, or with --prefix all keys that start with it. Exits with 1 if there is no such key.
 
     A prefix is deleted key by key, not atomically. After an error or Ctrl-C, the command says how many keys it has
@@ -431,10 +434,13 @@ def delete(key: str | None, is_prefix: bool, all_keys: bool, if_version: int | N
         raise click.UsageError("--all-keys needs --prefix")
     if key is None and not all_keys:
         raise click.UsageError("Missing argument 'KEY'.")
-    (name,) = _arguments(key or "")
+    if if_version is not None and if_value is not None:
+        raise click.UsageError("give --if-version or --if-value, not both")
+    name, expected = _arguments(key or "", if_value or "")
     if is_prefix:
-        if if_version is not None:
-            raise click.UsageError("--if-version applies to one key, not to --prefix")
+        if if_version is not None or if_value is not None:
+            flag = "--if-version" if if_value is None else "--if-value"
+            raise click.UsageError(f"{flag} applies to one key, not to --prefix")
         if not name and not all_keys:
             raise click.UsageError("an empty prefix would delete every key; add --all-keys if you mean that")
         count = delete_prefix(name, options)
@@ -446,7 +452,7 @@ def delete(key: str | None, is_prefix: bool, all_keys: bool, if_version: int | N
             raise SystemExit(ABSENT_OR_CONFLICT)
         return
     with _client(options) as kv:
-        found = kv.delete(name, if_version=if_version)
+        found = kv.delete(name, if_version=if_version) if if_value is None else kv.delete(name, if_value=expected)
     _print(options, {"version": 0, "found": found})
     if not found:
         _exit_absent(name, options)

@@ -2,14 +2,16 @@
 
 import asyncio
 import contextlib
+import json
 import os
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import click
+import msgspec
 
 import paxoskv
 from paxoskv.cli import Interrupted, Seconds
@@ -19,7 +21,9 @@ from paxoskv.cli.job.job import CannotRun, Job, exit_code_of, handle_signals
 from paxoskv.cli.job.keeper import ENDING_SIGNALS, USER_SIGNALS
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.locks.lock import LIMIT_MAX
-from paxoskv.core.errors import BadRequest, LockLost, PaxosKVError, Unavailable
+from paxoskv.client.locks.once import PERIOD_S_MIN, PeriodicJob
+from paxoskv.core.errors import BadRequest, ConfigurationError, LockLost, LockNotHeld, PaxosKVError, Unavailable
+from paxoskv.wire.net.machine import current_machine
 
 # A holder gives up a tenth of the TTL before the key expires. The command gets half of that to exit.
 _GRACE_SHARE: Final = 0.05
@@ -57,6 +61,19 @@ _CAUSE_S: Final = 0.05
     help="Let up to N commands hold the lock at once, as a semaphore. If callers give different limits, the highest "
     "applies.",
 )
+@click.option(
+    "--once-per",
+    "period",
+    type=DURATION,
+    metavar="TIME",
+    help="Run the command at most once in each period of this length, such as 1h, and otherwise exit with 0. Periods "
+    "are aligned to UTC.",
+)
+@click.option(
+    "--retry-failed",
+    is_flag=True,
+    help="With --once-per, run the command unless a run of this period has succeeded. It must be safe to repeat.",
+)
 @connection_options
 def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, limit: int, **options: Any) -> None:
     """Wait for the lock NAME, run COMMAND, release the lock, and exit with the command's code.
@@ -70,6 +87,9 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
     also stopped before the lock is free if paxoskv is interrupted, killed or suspended. SIGUSR1 and SIGUSR2 are passed
     on to the command alone. If the command exits by itself, its background processes keep running.
 
+    With --once-per, the key NAME#last records when, where and with what result the command last ran. A run uses up its
+    period even if it fails or its machine dies, unless the next caller gives --retry-failed.
+
     \b
     Exit codes, besides the command's own:
         3    the lock was not acquired, and nothing ran
@@ -82,7 +102,16 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
         paxoskv lock locks/migrate -- ./manage.py migrate
         paxoskv lock locks/report --wait 0 -- ./report.sh
         paxoskv lock locks/builds --limit 4 -- make
+        paxoskv lock jobs/report --once-per 1h -- ./report.sh
+        paxoskv get 'jobs/report#last'
     """
+    if (period := options["period"]) is None:
+        if options["retry_failed"]:
+            raise click.UsageError("--retry-failed needs --once-per")
+    elif limit != 1:
+        raise click.UsageError("--once-per runs one command at a time, so it cannot be combined with --limit")
+    elif period < PERIOD_S_MIN:
+        raise click.UsageError(f"--once-per needs a period of at least {PERIOD_S_MIN} s")
     if wait:  # A single try has no time limit of its own, so --timeout applies in full.
         options["timeout"] = min(options["timeout"], max(wait, _CONNECT_S_MIN))
     job = Job(command)
@@ -100,29 +129,55 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
 async def _lock_and_run(
     name: bytes, job: Job, ttl: float, wait: float | None, limit: int, options: dict[str, Any]
 ) -> int:
-    began = time.monotonic()
+    began, called_at_ms = time.monotonic(), current_machine().wall_ms()
     handle_signals(USER_SIGNALS, job.forward)
     async with contextlib.AsyncExitStack() as stack:
         await stack.enter_async_context(job)  # The keeper starts now, so that the lock is not held idle meanwhile.
-        with _notice(f"waiting for a connection to {options['endpoints']}"):
+        with _notice(lambda: f"waiting for a connection to {options['endpoints']}"):
             kv = await stack.enter_async_context(
                 paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=options["timeout"])
             )
+        periodic = None
+        if options["period"] is not None:
+            periodic = PeriodicJob(kv, name, options["period"], options["retry_failed"], called_at_ms)
+            if await periodic.has_run():
+                return _skip(periodic, options["as_json"])
         left_s = None if wait is None else max(0.0, wait - round(time.monotonic() - began, 1))
         held = kv.lock(name, ttl, timeout=left_s) if limit == 1 else kv.semaphore(name, limit, ttl, timeout=left_s)
         try:
             async with contextlib.AsyncExitStack() as holding:
-                with _notice(f"waiting for {held._shown}"):
+                with _notice(lambda: f"waiting for {held._shown}{held._describe_holder()}"):
                     await holding.enter_async_context(held)
-                return await _run(job, held, ttl)
+                if periodic is None:
+                    return await _run(job, held, ttl)
+                if not await periodic.claim(held):
+                    return _skip(periodic, options["as_json"])
+                async with periodic.recording():
+                    if code := await _run(job, held, ttl):
+                        periodic.failure = f"exit code {code}"
+                return code
         except PaxosKVError as error:
             # The arguments have been checked, so a BadRequest means that the endpoints now lead to another cluster.
-            if not job.has_started and (not error.definite or type(error) is BadRequest):
+            if not job.has_started and (
+                not error.definite or type(error) in (BadRequest, ConfigurationError, LockNotHeld)
+            ):
                 raise Unavailable(f"the command was not run: {error}") from error
             raise
         finally:
             if held._acquisition is not None and held._acquisition.is_left_behind and held.loss is None:
                 warn(f"{held._shown} could not be released, and may stay taken for up to {ttl:g} s")
+
+
+def _skip(periodic: PeriodicJob, as_json: bool) -> int:
+    """Report a period that has had its run. Without a terminal this is silent, because cron mails any output."""
+    last = periodic.last
+    assert last is not None
+    if as_json:
+        say(json.dumps({"ran": False, "last_run": msgspec.to_builtins(last)}))
+    elif sys.stderr.isatty():
+        run = f"{last.started_at:%Y-%m-%d %H:%M:%S} UTC on {last.holder!r}"
+        say(f"the command was not run, because this period has a run from {run} (result: {last.result})", err=True)
+    return 0
 
 
 async def _run(job: Job, held: paxoskv.Lock, ttl: float) -> int:
@@ -158,9 +213,9 @@ def _valid_until(held: paxoskv.Lock) -> float:
 
 
 @contextlib.contextmanager
-def _notice(text: str) -> Iterator[None]:
+def _notice(describe: Callable[[], str]) -> Iterator[None]:
     """Tell a user at a terminal what the block is waiting for, if it takes long."""
-    timer = asyncio.get_running_loop().call_later(_NOTICE_AFTER_S, lambda: say(text, err=True))
+    timer = asyncio.get_running_loop().call_later(_NOTICE_AFTER_S, lambda: say(describe(), err=True))
     if not sys.stderr.isatty():
         timer.cancel()
     try:

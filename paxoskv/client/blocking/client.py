@@ -12,14 +12,15 @@ from typing import Any, Literal, overload
 
 from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
-from paxoskv.client.arguments import Data, Seconds, Value
+from paxoskv.client.arguments import OMITTED, Data, Omitted, Seconds, Value
 from paxoskv.client.blocking.caller import BlockingCaller
 from paxoskv.client.blocking.lease import BlockingLease
-from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.blocking.locks import ASYNC_JOB, BlockingElection, BlockingLock, BlockingSemaphore, run_once
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.calls import Call
 from paxoskv.client.fence import Holder
+from paxoskv.client.locks.once import JobRun, PeriodicJob, check_job
 from paxoskv.client.mistakes import Unpicklable
 from paxoskv.client.nodes.credentials import Credentials, Tls
 from paxoskv.client.nodes.endpoints import given_or_configured, parse_endpoints
@@ -212,9 +213,16 @@ class BlockingClient(Unpicklable):
         if error is not None:
             raise error
 
-    def delete(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool:
+    def delete(
+        self,
+        key: Data,
+        *,
+        if_version: int | None = None,
+        if_value: Value | Omitted | None = OMITTED,
+        timeout: Seconds | None = None,
+    ) -> bool:
         """See `Client.delete`."""
-        return _complete(self._caller.delete(key, if_version=if_version, timeout=timeout))
+        return _complete(self._caller.delete(key, if_version=if_version, if_value=if_value, timeout=timeout))
 
     def cas(
         self,
@@ -336,6 +344,27 @@ class BlockingClient(Unpicklable):
     ) -> BlockingSemaphore:
         """See `Client.semaphore`."""
         return BlockingSemaphore(self._thread, self._client.semaphore(name, limit, ttl, timeout=timeout), self)
+
+    def once_per(
+        self,
+        name: Data,
+        period: Seconds,
+        job: Callable[[BlockingLock], object],
+        *,
+        retry_failed: bool = False,
+        ttl: Seconds = 10.0,
+        timeout: Seconds | None = None,
+    ) -> bool:
+        """See `Client.once_per`. The job runs on the calling thread, and is not interrupted if the lock is lost."""
+        check_job(job)
+        if inspect.iscoroutinefunction(job):
+            raise BadRequest(ASYNC_JOB)
+        periodic = PeriodicJob(self._client, name, period, retry_failed)
+        return run_once(periodic, self.lock(name, ttl, timeout=timeout), job)
+
+    def last_run(self, name: Data, *, timeout: Seconds | None = None) -> JobRun | None:
+        """See `Client.last_run`."""
+        return self._run(self._client.last_run(name, timeout=timeout))
 
     def election(self, name: Data, ttl: Seconds = 10.0) -> BlockingElection:
         """See `Client.election`."""

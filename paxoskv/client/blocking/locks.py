@@ -1,9 +1,10 @@
 """Locks, semaphores and elections of the blocking client. Its background thread renews them."""
 
 import contextlib
-from collections.abc import Coroutine, Generator
+import inspect
+from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.blocking.loop_thread import LoopThread
@@ -12,7 +13,10 @@ from paxoskv.client.fence import Fence
 from paxoskv.client.locks.callers import Attempt, current_caller
 from paxoskv.client.locks.election import Election, Terms, published
 from paxoskv.client.locks.lock import Lock, Semaphore
-from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
+from paxoskv.client.locks.once import PeriodicJob
+from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, PaxosKVError
+
+ASYNC_JOB: Final = "the blocking client cannot run an async job; give a plain function, or use paxoskv.connect()"
 
 
 def _run_or_abandon[T](
@@ -82,12 +86,12 @@ class BlockingLock:
         """See `Lock.loss`."""
         return self._lock.loss
 
-    def acquire(self) -> int:
+    def acquire(self, *, timeout: Seconds | None = None) -> int:
         """See `Lock.acquire`."""
-        return self._acquire(self._lock._callers.begin_attempt())
+        return self._acquire(self._lock._callers.begin_attempt(), timeout)
 
-    def _acquire(self, attempt: Attempt) -> int:
-        return _run_attempt(self._thread, self._lock._acquire(attempt), self._lock, attempt)
+    def _acquire(self, attempt: Attempt, timeout: Seconds | None = None) -> int:
+        return _run_attempt(self._thread, self._lock._acquire(attempt, timeout), self._lock, attempt)
 
     def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """See `Lock.wait_lost`."""
@@ -118,6 +122,27 @@ class BlockingLock:
         is_lost = not self._release(attempt) if attempt.mark_released() else attempt.is_released_by_other
         if is_lost and kind is None:
             raise self._lock.lost_error(attempt)
+
+
+def run_once(periodic: PeriodicJob, lock: BlockingLock, job: Callable[[BlockingLock], object]) -> bool:
+    """The blocking form of `PeriodicJob.run`, in which the job runs on the calling thread."""
+    thread = lock._thread
+    if thread.run(periodic.has_run()):
+        return False
+    with lock:
+        if not thread.run(periodic.claim(lock)):
+            return False
+        try:
+            if inspect.iscoroutine(outcome := job(lock)):
+                outcome.close()
+                raise BadRequest(ASYNC_JOB)
+        except BaseException as error:
+            with contextlib.suppress(ClientClosed):
+                thread.run(periodic.record_result(type(error).__name__, not isinstance(error, Exception)))
+            raise
+        with contextlib.suppress(ClientClosed):  # The job has closed the client, or this is a child that it forked.
+            thread.run(periodic.record_result(None))
+    return True
 
 
 class BlockingSemaphore(BlockingLock):

@@ -41,9 +41,11 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, Literal
 
+from paxoskv.client.cluster_time import estimate_time_ms, read_time_ms
 from paxoskv.client.leases.loss import Cause, LeaseLoss
 from paxoskv.client.leases.store import LeaseStore
 from paxoskv.client.nodes.routing import CLOSED
+from paxoskv.client.stalls import RenewalTimers
 from paxoskv.client.store import is_transient
 from paxoskv.core.errors import ClientClosed, ConditionFailed, OutcomeUnknown, PaxosKVError, Unavailable
 from paxoskv.wire.net.machine import current_machine
@@ -172,6 +174,7 @@ class LeaseKey:
         self._valid_until_ms = 0.0
         """The same moment in cluster time."""
         self._lapse: asyncio.TimerHandle | None = None
+        self._timers = RenewalTimers(store.ttl)
         self._error: PaxosKVError | None = None
         """The latest failure since the last successful write."""
         self._loss: LeaseLoss | None = None
@@ -185,6 +188,11 @@ class LeaseKey:
     def is_wanted(self) -> bool:
         """Whether the application has put the key and not deleted it."""
         return self._standing is not Standing.UNWANTED
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether the lease renews the key for the application, or tries to get it back."""
+        return self._standing is Standing.KEPT
 
     @property
     def is_unused(self) -> bool:
@@ -206,7 +214,11 @@ class LeaseKey:
 
     def _explain_lapse(self) -> LeaseLoss:
         error = self._error
-        return LeaseLoss(self.key, "outage" if error is None or is_transient(error) else "refused", error)
+        if error is not None and not is_transient(error):
+            return LeaseLoss(self.key, "refused", error)
+        if note := self._timers.note:
+            error = Unavailable(f"{error or 'no renewal has failed'}{note}")
+        return LeaseLoss(self.key, "outage", error)
 
     # Requests.
 
@@ -336,10 +348,12 @@ class LeaseKey:
         loop = asyncio.get_running_loop()
         self._wakeup = loop.create_future()
         timer = loop.call_later(seconds, self._wake)
+        self._timers.expect(self._machine.monotonic() + seconds)
         try:
             await self._wakeup
         finally:
             timer.cancel()
+            self._timers.expect(math.inf if self._lapse is None else self._valid_until)
 
     def _wake(self) -> None:
         if self._wakeup is not None and not self._wakeup.done():
@@ -413,7 +427,7 @@ class LeaseKey:
 
     async def _write(self, value: bytes, condition: int, is_renewal: bool) -> int:
         """Write the key if it has the version `condition` (E1). A renewal does not send the value."""
-        store, sent_at, sent_at_ms = self._store, self._machine.monotonic(), self._store.estimate_time_ms()
+        store, sent_at, sent_at_ms = self._store, self._machine.monotonic(), estimate_time_ms(self._store.client)
         timeout = store.renewal_s if self._is_valid() else store.call_s
         try:
             if is_renewal:
@@ -438,12 +452,15 @@ class LeaseKey:
         self._value, self._version, self._expiring = value, version, 0
         self._due_at, self._valid_until = sent_at + _RENEW_AFTER * store.ttl, sent_at + _USABLE * store.ttl
         # Without a connection before the call there was no estimate, so work it out from the present one.
-        sent_at_ms = sent_at_ms or store.estimate_time_ms() - 1000 * (self._machine.monotonic() - sent_at)
+        sent_at_ms = sent_at_ms or estimate_time_ms(store.client) - 1000 * (self._machine.monotonic() - sent_at)
         self._valid_until_ms = sent_at_ms + 1000 * _USABLE * store.ttl
         self._cancel_lapse()
         if self._is_valid() or self._loss is None:
             self._loss = self._error = None
             left_s = self._valid_until - self._machine.monotonic()
+            if left_s > 0:
+                self._timers.record_success()
+            self._timers.expect(self._valid_until)
             self._lapse = asyncio.get_running_loop().call_later(max(left_s, 0.0), self._on_lapse)
         return version
 
@@ -474,7 +491,8 @@ class LeaseKey:
 
         This machine's clock is not enough: it stops while the machine is suspended, and the cluster time can jump.
         """
-        return self._is_valid() and await self._store.read_time_ms(self.key) < self._valid_until_ms
+        store = self._store
+        return self._is_valid() and await read_time_ms(store.client, self.key, store.call_s) < self._valid_until_ms
 
     def _on_other_version(self, value: bytes, version: int) -> None:
         """Handle a version that no reply has reported. Each write in doubt can account for one such version (E2)."""
@@ -525,6 +543,7 @@ class LeaseKey:
         self._report(self._explain_lapse())
 
     def _cancel_lapse(self) -> None:
+        self._timers.expect()
         if self._lapse is not None:
             self._lapse.cancel()
             self._lapse = None

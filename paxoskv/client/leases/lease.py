@@ -3,6 +3,8 @@
 import asyncio
 import math
 import os
+import sys
+from collections.abc import Callable
 from types import TracebackType
 from typing import Final
 
@@ -18,10 +20,11 @@ from paxoskv.client.arguments import (
     value_of,
 )
 from paxoskv.client.fence import Fence
-from paxoskv.client.leases.key import LeaseKey, LeaseTenure
+from paxoskv.client.leases.key import LeaseTenure
+from paxoskv.client.leases.key_set import KeySet
 from paxoskv.client.leases.loss import LeaseLoss
 from paxoskv.client.leases.store import LeaseStore
-from paxoskv.client.mistakes import AsyncOnly
+from paxoskv.client.mistakes import AsyncOnly, log_dropped
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.store import Owner
 from paxoskv.core.errors import BadRequest, ClientClosed, OutcomeUnknown, PaxosKVError
@@ -45,28 +48,25 @@ class Lease(AsyncOnly):
         self.ttl: float = ttl
         """The TTL of each key, in seconds."""
         self._store = LeaseStore(client, ttl)
-        self._keys: dict[bytes, LeaseKey] = {}
-        self._unreported: dict[bytes, LeaseLoss] = {}
-        """Each key's latest loss that `wait_lost` has yet to return, oldest first."""
-        self._changed = asyncio.Event()
+        self._set = KeySet(self._store)
         self._removals: list[asyncio.Future[int | PaxosKVError]] | None = None
         """The outcomes of the final deletes, once the lease is closed."""
-        self._sentinel: asyncio.Task[object] | None = None
-        """An idle task in the client's `Background`, whose cancellation tells the lease that the client is closing.
-
-        The keys' tasks are not there, because closing would cancel them even in the middle of a delete. The sentinel
-        exists only while the lease has keys or a waiter, so that the client does not keep an unused lease alive.
-        """
-        self._waiters = 0
         self._process = 0
+
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:  # `sys` may be gone at exit.
+        if is_finalizing() or not hasattr(self, "_process") or self._is_forked() or not self._set.is_running:
+            return
+        if renewed := [key for key, each in self._set.keys.copy().items() if each.is_kept]:
+            others = f" and {len(renewed) - 1:,} more" if len(renewed) > 1 else ""
+            log_dropped(f"the lease of key {key_text(renewed[0])}{others}", "closed")
 
     @property
     def lost(self) -> dict[bytes, LeaseLoss]:
         """The keys that were put and are not held now, each with its `LeaseLoss`."""
         if self._is_forked():
             error = ClientClosed("this lease belongs to the process that it was forked from")
-            return {key: LeaseLoss(key, "refused", error) for key, each in self._keys.items() if each.is_wanted}
-        return {key: loss for key, each in self._keys.copy().items() if each.is_wanted and (loss := each.loss)}
+            return {key: LeaseLoss(key, "refused", error) for key, each in self._set.keys.items() if each.is_wanted}
+        return {key: loss for key, each in self._set.keys.copy().items() if each.is_wanted and (loss := each.loss)}
 
     def holds(self, key: Data) -> bool:
         """Check a key without contacting the cluster. A change by another writer shows only at the next renewal.
@@ -77,11 +77,11 @@ class Lease(AsyncOnly):
         Returns:
             Whether the lease has the key, and its last write succeeded and has not run out.
         """
-        each = self._keys.get(bytes_of(key, "key"))
+        each = self._set.keys.get(bytes_of(key, "key"))
         return each is not None and each.is_wanted and each.loss is None and not self._is_forked()
 
     def _fence_key(self, key: bytes) -> Fence:
-        each = self._keys.get(key)
+        each = self._set.keys.get(key)
         tenure = LeaseTenure(each) if each is not None and self.holds(key) else None
         return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure, self.ttl)
 
@@ -105,13 +105,11 @@ class Lease(AsyncOnly):
         """
         name, data, seconds = bytes_of(key, "key"), value_of(value), self._seconds_of(timeout)
         self._check_open()
-        if (each := self._keys.get(name)) is None:
-            each = self._keys[name] = LeaseKey(self._store, name, self._on_loss, self._on_idle)
-        self._start_sentinel()
+        each = self._set.add(name)
         try:
             return await each.put(data, seconds)
         finally:
-            self._on_idle(each)
+            self._set.forget_if_unused(each)
 
     async def delete(self, key: Data, *, timeout: Seconds | None = None) -> bool:
         """Stop renewing a key, and delete it unless another writer has changed it.
@@ -131,9 +129,9 @@ class Lease(AsyncOnly):
         """
         name, seconds = bytes_of(key, "key"), self._seconds_of(timeout)
         self._check_open()
-        if (each := self._keys.get(name)) is None:
+        if (each := self._set.keys.get(name)) is None:
             return False
-        self._unreported.pop(name, None)
+        self._set.unreported.pop(name, None)
         removal = each.remove()
         await asyncio.wait([removal], timeout=None if seconds == math.inf else seconds)
         if not removal.done():
@@ -162,20 +160,20 @@ class Lease(AsyncOnly):
             raise BadRequest(f"the timeout is None or a number of seconds from 0 up, not {timeout!r}")
         if self._removals is None:
             self._check_open()
-        self._waiters += 1
+        self._set.waiters += 1
         try:
             async with asyncio.timeout(None if timeout == math.inf else timeout):
-                while self._removals is None and not self._unreported:
+                while self._removals is None and not self._set.unreported:
                     self._check_open()
-                    self._start_sentinel()
-                    self._changed.clear()
-                    await self._changed.wait()
+                    self._set.start_sentinel()
+                    self._set.changed.clear()
+                    await self._set.changed.wait()
         except TimeoutError:
             return None
         finally:
-            self._waiters -= 1
-            self._stop_idle_sentinel()
-        return self._unreported.pop(next(iter(self._unreported))) if self._unreported else None
+            self._set.waiters -= 1
+            self._set.stop_idle_sentinel()
+        return self._set.unreported.pop(next(iter(self._set.unreported))) if self._set.unreported else None
 
     async def close(self, *, timeout: Seconds | None = None) -> bool:
         """Stop renewing, and delete the keys that no other writer has changed.
@@ -201,14 +199,14 @@ class Lease(AsyncOnly):
 
     def _begin_close(self) -> list[asyncio.Future[int | PaxosKVError]]:
         if self._removals is None:
-            if self._keys:
+            if self._set.keys:
                 self._store.check_loop()
             self._removals = []
-            for each in self._keys.values():
+            for each in self._set.keys.values():
                 each.refuse_puts(BadRequest(_LEASE_CLOSED))
                 self._removals.append(each.remove())
-            self._unreported.clear()
-            self._changed.set()
+            self._set.unreported.clear()
+            self._set.changed.set()
         return self._removals
 
     async def __aenter__(self) -> Lease:
@@ -235,42 +233,3 @@ class Lease(AsyncOnly):
             raise ClientClosed(CLOSED)
         if self._removals is not None:
             raise BadRequest(_LEASE_CLOSED)
-
-    def _on_loss(self, loss: LeaseLoss) -> None:
-        self._unreported[loss.key] = loss
-        self._changed.set()
-
-    def _on_idle(self, each: LeaseKey) -> None:
-        if each.is_unused and self._keys.get(each.key) is each:
-            del self._keys[each.key]
-            self._stop_idle_sentinel()
-
-    def _start_sentinel(self) -> None:
-        if self._sentinel is None:
-            self._sentinel = self._store.background.start(asyncio.Event().wait())
-            self._sentinel.add_done_callback(self._on_sentinel_done)
-
-    def _stop_idle_sentinel(self) -> None:
-        if self._sentinel is not None and not (self._keys or self._waiters):
-            self._sentinel.cancel()
-            self._sentinel = None
-
-    def _on_sentinel_done(self, sentinel: asyncio.Task[object]) -> None:
-        if sentinel is self._sentinel:
-            self._sentinel = None
-            self._changed.set()
-            for each in self._keys.values():
-                each.on_client_closing()
-            if self._store.background.is_closing:
-                self._store.background.finish(self._drain()).add_done_callback(self._cancel_tasks)
-
-    async def _drain(self) -> None:
-        while tasks := self._tasks():
-            await asyncio.wait(tasks)
-
-    def _cancel_tasks(self, drain: asyncio.Task[None]) -> None:
-        for task in self._tasks():
-            task.cancel()
-
-    def _tasks(self) -> list[asyncio.Task[None]]:
-        return [each.task for each in self._keys.values() if each.task is not None]

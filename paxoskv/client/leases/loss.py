@@ -22,7 +22,7 @@ class LeaseLoss(NamedTuple):
         cause: `"outage"` if no renewal succeeded in time, and `"refused"` if the reason was a lasting error, such as a
             changed password. `"overwritten"` or `"deleted"` if another writer changed the key. `"stopped"` if the
             application cancelled the task that renews it.
-        error: The failure behind `"outage"` or `"refused"`, if it is known.
+        error: The failure behind `"outage"` or `"refused"`, if it is known. It says so if this process has stalled.
     """
 
     key: bytes

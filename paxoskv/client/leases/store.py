@@ -1,4 +1,4 @@
-"""What the keys of one lease share: the client, the limits on its calls, and the cluster's time."""
+"""What the keys of one lease share: the client, and the limits on its calls."""
 
 import asyncio
 from collections import defaultdict
@@ -7,7 +7,6 @@ from typing import Final
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.store import Owner
 from paxoskv.core.cluster.quorum import ReplicaSet
-from paxoskv.core.errors import Unavailable
 
 CALLS_PER_SHARD_MAX: Final = 128
 _RESENT_CALL_S_MIN: Final = 30.0
@@ -60,21 +59,3 @@ class LeaseStore:
     def window(self, key: bytes) -> asyncio.Semaphore:
         """Return the limit on calls to the key's shard. A shard without a quorum fills only its own."""
         return self._windows[self._router.replicas(key)]
-
-    def estimate_time_ms(self) -> float:
-        """Return the cluster time according to the latest report from a node, or 0 without a connection."""
-        if not (connections := self._connections()):
-            return 0.0
-        latest = max(connections, key=lambda connection: connection.clock_read_at)
-        return latest.time_ms(asyncio.get_running_loop().time())
-
-    async def read_time_ms(self, key: bytes) -> float:
-        """Ask for the cluster time. `key` is any key that the user may read."""
-        for link in self._router.links:
-            if link.connection is not None and link.usable:
-                link.connection.probe()
-        # Probes cannot be awaited. A node answers its probe before this later read, so the estimate is then fresh.
-        await self.client.get(key, timeout=self.call_s)
-        if not (time_ms := self.estimate_time_ms()):
-            raise Unavailable("the connection to the cluster was lost")
-        return time_ms

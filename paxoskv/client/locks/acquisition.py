@@ -38,6 +38,7 @@ from typing import Any, Final, Protocol
 from paxoskv.client.locks.strays import Strays, delete_own
 from paxoskv.client.locks.turn import Turn
 from paxoskv.client.locks.vacancy import VacancySearch
+from paxoskv.client.stalls import RenewalTimers
 from paxoskv.client.store import Owner, is_transient
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S
@@ -131,14 +132,15 @@ class Acquisition:
         # Diagnostics, which `Lock` and the command line report. None of them affects the phase.
         self.has_seen_holder = False
         """Whether all keys were seen taken."""
-        self.is_foreign = False
-        """Whether the value last seen in a taken key was written by something other than a paxoskv lock."""
+        self.holder: bytes | None = None
+        """The value last seen in a taken key."""
         self.is_left_behind = False
         """Whether the clean-up's delete has failed, so that the key may still be there."""
         self.error: PaxosKVError | None = None
         """Why the latest write has failed. None after a success or a failed condition, or once a holder is seen."""
         self.loss = ""
         """Why the lock was lost, if that is known."""
+        self.timers = RenewalTimers(ttl)
 
         self._store = store
         self._background = store._background
@@ -168,6 +170,12 @@ class Acquisition:
         """Whether the application has the lock now, by this process's clock. Any thread may ask."""
         has_stopped = self._renewer is not None and self._renewer.done()
         return self.phase is AcquisitionPhase.HOLDING and self._is_valid() and not has_stopped and not self.is_inherited
+
+    @property
+    def is_renewed(self) -> bool:
+        """Whether the lock is held, and will go on being renewed. Any thread may ask."""
+        renewer = self._renewer
+        return self.held and renewer is not None and not (self._background.is_closing or renewer.get_loop().is_closed())
 
     @property
     def is_inherited(self) -> bool:
@@ -274,8 +282,7 @@ class Acquisition:
             self._search, self._turn.is_blocked = None, False
 
     def _record_holder(self, value: bytes | None) -> None:
-        self.is_foreign = is_foreign(value)
-        self.has_seen_holder, self.error = True, None
+        self.holder, self.has_seen_holder, self.error = value, True, None
         self._turn.steps_aside, self._turn.is_blocked = False, self._search is not None
 
     async def _take(self, key: bytes) -> bool:
@@ -332,6 +339,7 @@ class Acquisition:
                 # A late reply must not make `held` true again: the holder may have seen it false and stopped its work.
                 if self.phase is AcquisitionPhase.WAITING or self.held:
                     self._valid_until = sent_at + _USABLE * self._ttl
+                    self.timers.record_success()
                 return
 
     def hand_over(self) -> tuple[int, bytes, float]:
@@ -355,6 +363,7 @@ class Acquisition:
         loop = asyncio.get_running_loop()
         self.token = self._version
         self._enter(AcquisitionPhase.HOLDING)
+        self.timers.expect(self._machine.monotonic())  # The application may block before the renewer's first step.
         # The renewer is not a task of `Background`, which a closing client would cancel without telling the holder.
         # After a close, the renewer runs on until its next renewal fails, and then reports the loss.
         self._renewer = asyncio.create_task(self._renew(on_lost), name=RENEWER_NAME)
@@ -369,9 +378,12 @@ class Acquisition:
         loss = "it could not be renewed in time"
         while self.held:
             due_in_s = self._valid_until - (_USABLE - _RENEW_AFTER) * self._ttl - self._machine.monotonic()
+            sleep_s = max(due_in_s, min(_RETRY_S, self._call_s / 4))
+            self.timers.expect(self._machine.monotonic() + sleep_s)
             try:
                 async with asyncio.timeout(self._valid_until - self._machine.monotonic()):
-                    await asyncio.sleep(max(due_in_s, min(_RETRY_S, self._call_s / 4)))
+                    await asyncio.sleep(sleep_s)
+                    self.timers.expect(self._valid_until)
                     if self.held:
                         await self._write()
             except TimeoutError:
@@ -429,6 +441,7 @@ class Acquisition:
 
     def _stop(self) -> None:
         self._valid_until = 0.0
+        self.timers.expect()
         for task in self._tasks:
             task.cancel()
         self._tasks.clear()

@@ -4,17 +4,20 @@ import asyncio
 import contextlib
 import inspect
 import math
-from collections.abc import Coroutine
+import sys
+from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
-from paxoskv.client.locks.acquisition import Acquisition, AcquisitionPhase, LockStore, is_foreign
+from paxoskv.client.locks.acquisition import Acquisition, AcquisitionPhase, LockStore, is_foreign, label_of
 from paxoskv.client.locks.callers import Attempt, Caller, Callers, current_caller
-from paxoskv.client.mistakes import AsyncOnly, log_mistake
+from paxoskv.client.mistakes import AsyncOnly, log_dropped, log_mistake
 from paxoskv.client.nodes.routing import CLOSED
+from paxoskv.client.stalls import stall_note
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, PaxosKVError, Unavailable
+from paxoskv.wire.net.machine import current_machine
 
 LIMIT_MAX: Final = 1024
 
@@ -32,6 +35,8 @@ _CLEANUP_S: Final = 0.1
 # Bounds of the doubling interval at which a waiter checks whether the lock's key holds application data by mistake.
 _INSPECT_S_MIN: Final = 5.0
 _INSPECT_S_MAX: Final = 60.0
+# An election's label is its leader's value, which may be long.
+_LABEL_BYTES_SHOWN: Final = 100
 
 
 class LockUnavailable(LockTimeout, Unavailable):
@@ -51,16 +56,18 @@ class Lock(AsyncOnly):
 
     The client renews a held lock every third of its TTL. The lock is lost if its key is deleted or overwritten, or if
     no renewal succeeds for 90% of the TTL. Any call may be cancelled: the client then removes what it has written.
+    If a held lock's object is garbage collected, the client logs a warning, and renews the lock until it closes.
     """
 
     _noun = "lock"
 
-    def __init__(self, store: LockStore, name: Data, ttl: Seconds, timeout: Seconds | None, label: bytes = b"") -> None:
-        ttl, timeout = as_seconds(ttl), None if timeout is None else as_seconds(timeout)
+    def __init__(
+        self, store: LockStore, name: Data, ttl: Seconds, timeout: Seconds | None, label: bytes | None = None
+    ) -> None:
+        ttl = as_seconds(ttl)
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
             raise BadRequest(f"the {self._noun}'s ttl must be at least {_TTL_S_MIN} seconds, not {ttl!r}")
-        if timeout is not None and not (isinstance(timeout, int | float) and timeout >= 0):
-            raise BadRequest(f"the {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
+        self._timeout = math.inf if timeout is None else self._seconds_of(timeout)
         self.name: bytes = bytes_of(name, "key")
         """The lock's key."""
         self.token: int = 0
@@ -70,11 +77,21 @@ class Lock(AsyncOnly):
         self._store = store
         self._keys = [self.name]
         self._ttl = ttl
-        self._timeout = math.inf if timeout is None else timeout
         self._label = label
+        """What the key's value says about the holder. None stands for the name of the process."""
         self._acquisition: Acquisition | None = None
         """The latest acquisition. `acquire` refuses to start another until this one has ended."""
         self._callers = Callers()
+
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:  # `sys` may be gone at exit.
+        if not is_finalizing() and (acquisition := getattr(self, "_acquisition", None)) and acquisition.is_renewed:
+            log_dropped(self._shown, "released")
+
+    def _seconds_of(self, timeout: Seconds) -> float:
+        timeout = as_seconds(timeout)
+        if not (isinstance(timeout, int | float) and timeout >= 0):
+            raise BadRequest(f"the {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
+        return timeout
 
     @property
     def held(self) -> bool:
@@ -91,8 +108,8 @@ class Lock(AsyncOnly):
         return self._acquisition is not None and not self._acquisition.is_ended
 
     @inspect.markcoroutinefunction
-    def acquire(self) -> Coroutine[Any, Any, int]:
-        """Wait for the lock, for at most the `timeout` that it was created with.
+    def acquire(self, *, timeout: Seconds | None = None) -> Coroutine[Any, Any, int]:
+        """Wait for the lock. Unlike `threading.Lock`, it raises an error at the timeout instead of returning `False`.
 
         Waiters are served in order of arrival while no node fails. An outage is waited out like another holder. An
         attempt on a lock that may be free is not cut short, so a very short timeout can be exceeded.
@@ -100,32 +117,39 @@ class Lock(AsyncOnly):
         Any value in the key counts as a holder, since it may be a Redis client's lock. If no lock of this library has
         written the value, a wait of over 5 s logs a warning.
 
+        Args:
+            timeout: Seconds to wait, or `None` for the `timeout` that the lock was created with. 0 makes one attempt,
+                and `math.inf` waits without limit.
+
         Returns:
             The fencing token, which is also stored in `token`.
 
         Raises:
-            LockTimeout: The timeout ended, or another task called `release()` during the wait.
+            LockTimeout: The timeout ended, or another task called `release()` during the wait. The message names the
+                holder's host and process id, if the waiter has learned them.
             BadRequest: This object is already waiting, or was acquired and not released. A lost lock must also be
                 released before it is acquired again.
         """
-        return self._acquire(self._callers.begin_attempt())
+        return self._acquire(self._callers.begin_attempt(), timeout)
 
-    async def _acquire(self, attempt: Attempt) -> int:
+    async def _acquire(self, attempt: Attempt, timeout: Seconds | None = None) -> int:
+        seconds = None if timeout is None else self._seconds_of(timeout)
         if self._is_in_use:
             raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
         self._callers.latest = attempt
-        acquisition = await self._take_key()
+        acquisition = await self._take_key(seconds)
         acquisition.hold(self._callers.cancel_block)
         self._callers.record_success(attempt)
         self.token, self.slot = acquisition.token, self._keys.index(acquisition.key)
         return self.token
 
-    async def _take_key(self, hands_over: bool = False) -> Acquisition:
+    async def _take_key(self, timeout: float | None = None, hands_over: bool = False) -> Acquisition:
         """Return a new acquisition that has written a key. The caller must hold it or hand it over at once."""
         self._store._start()
-        acquisition = self._acquisition = Acquisition(self._store, self._keys, self._ttl, self._label, hands_over)
+        label = current_machine().process_name().encode() if self._label is None else self._label
+        acquisition = self._acquisition = Acquisition(self._store, self._keys, self._ttl, label, hands_over)
         try:
-            await self._wait_for(acquisition)
+            await self._wait_for(acquisition, self._timeout if timeout is None else timeout)
         except asyncio.CancelledError:
             await asyncio.wait([acquisition.end()], timeout=_CLEANUP_S)
             raise
@@ -134,23 +158,23 @@ class Lock(AsyncOnly):
             raise
         return acquisition
 
-    async def _wait_for(self, acquisition: Acquisition) -> None:
+    async def _wait_for(self, acquisition: Acquisition, timeout: float) -> None:
         """Return once the acquisition has written a key and is still WAITING. Otherwise raise."""
-        contending = acquisition.contend(waits=self._timeout > 0)
+        contending = acquisition.contend(waits=timeout > 0)
         loop = asyncio.get_running_loop()
         began, attempt_s = loop.time(), min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), _ATTEMPT_S_MAX)
-        if not self._timeout:
+        if not timeout:
             attempt_s = max(attempt_s, _SINGLE_ATTEMPT_S_MIN)
         # Split the attempt's time into several waits, so that a pause of this process uses up only one of them.
-        for _ in range(_ATTEMPT_PARTS if self._timeout < math.inf else 0):
-            if contending.done() or (self._timeout and (acquisition.has_seen_holder or acquisition.was_behind)):
+        for _ in range(_ATTEMPT_PARTS if timeout < math.inf else 0):
+            if contending.done() or (timeout and (acquisition.has_seen_holder or acquisition.was_behind)):
                 break
             await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
         if not contending.done():
-            left_s = began + self._timeout - loop.time()
+            left_s = began + timeout - loop.time()
             if left_s > _INSPECT_S_MIN:
                 await asyncio.wait([contending], timeout=_INSPECT_S_MIN)
-                left_s = began + self._timeout - loop.time()
+                left_s = began + timeout - loop.time()
                 if not contending.done():
                     inspection = self._store._background.start(self._warn_of_data(acquisition))
                     contending.add_done_callback(lambda _: inspection.cancel())
@@ -162,36 +186,53 @@ class Lock(AsyncOnly):
         if acquisition.is_ended:
             raise LockTimeout(f"the wait for {self._shown} was given up")
         if not is_taken:
-            raise self._timeout_error(acquisition, max(self._timeout, loop.time() - began)) from acquisition.obstacle
+            note = stall_note(loop.time() - began - max(timeout, attempt_s), timeout)
+            kind, text = self._explain_timeout(acquisition, timeout, max(timeout, loop.time() - began))
+            cause = acquisition.obstacle
+            if kind is LockTimeout and not acquisition.has_seen_holder:
+                acquisition.end()
+                await self._read_holder(acquisition, attempt_s)
+            raise kind(f"{text}{self._describe_holder() if kind is LockTimeout else ''}{note}") from cause
+
+    async def _read_holder(self, acquisition: Acquisition, timeout: float | None = None) -> None:
+        """Try to learn the holder. Only the first waiter in the queue watches the key, so the others must read it."""
+        if acquisition.was_behind and not acquisition.has_seen_holder:
+            with contextlib.suppress(PaxosKVError):
+                acquisition.holder = (await self._store.get(self.name, timeout=timeout)).value
 
     async def _warn_of_data(self, acquisition: Acquisition) -> None:
-        """Log a warning once the lock's key is seen to have a value that no lock has written.
-
-        Only the first waiter in the queue watches the key, so a waiter behind it reads the key here.
-        """
+        """Log a warning once the lock's key is seen to have a value that no lock has written."""
         seconds = _INSPECT_S_MIN
-        while not acquisition.is_foreign:
-            if acquisition.was_behind and not acquisition.has_seen_holder:
-                with contextlib.suppress(PaxosKVError):
-                    if is_foreign((await self._store.get(self.name)).value):
-                        break
+        await self._read_holder(acquisition)
+        while not is_foreign(acquisition.holder):
             await asyncio.sleep(seconds)
             seconds = min(2 * seconds, _INSPECT_S_MAX)
+            await self._read_holder(acquisition)
         log_mistake(
             f"still waiting for {self._shown}: its key has a value that no paxoskv lock has written. The wait lasts "
             f"until that key is deleted or expires. If the key holds data, give the {self._noun} a key of its own"
         )
 
-    def _timeout_error(self, acquisition: Acquisition, seconds: float) -> LockTimeout:
-        failed = f"{self._shown} was not acquired within {round(seconds, 1) or self._timeout:g} s"
+    def _explain_timeout(
+        self, acquisition: Acquisition, timeout: float, waited_s: float
+    ) -> tuple[type[LockTimeout], str]:
+        failed = f"{self._shown} was not acquired within {round(waited_s, 1) or timeout:g} s"
         if not any([link.connection for link in self._store._router.links]):
-            return LockNotReached(f"{failed}: {self._store._router.unreachable(round(seconds, 1))}")
+            return LockNotReached, f"{failed}: {self._store._router.unreachable(round(waited_s, 1))}"
         if acquisition.obstacle is None and acquisition.has_seen_holder:
-            hint = "; its key has a value that no lock has written" if acquisition.is_foreign else ""
-            return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s{hint}")
+            return LockTimeout, f"{self._shown} is still taken after {timeout:g} s"
         if acquisition.obstacle is None and acquisition.was_behind:
-            return LockTimeout(f"{failed}: other waiters were ahead")
-        return LockUnavailable(f"{failed}: {acquisition.obstacle or 'no answer came from a majority of its replicas'}")
+            return LockTimeout, f"{failed}: other waiters were ahead"
+        return LockUnavailable, f"{failed}: {acquisition.obstacle or 'no answer came from a majority of its replicas'}"
+
+    def _describe_holder(self) -> str:
+        """Return a suffix for a message about the latest wait, or "" if nothing is known."""
+        value = None if self._acquisition is None else self._acquisition.holder
+        if is_foreign(value):
+            return "; its key has a value that no lock has written"
+        if not (label := label_of(value or b"")):
+            return ""
+        return f"; {'its' if len(self._keys) == 1 else 'one'} holder is {key_text(label[:_LABEL_BYTES_SHOWN])}"
 
     async def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Wait until the lock is lost or released. If it is not held, return at once.
@@ -259,7 +300,8 @@ class Lock(AsyncOnly):
         if acquisition is not None and acquisition.is_inherited:
             reason = "this process is a fork of the one that acquired it"
         cause = None if acquisition is None else acquisition.error
-        error = LockLost(f"{self._shown} was lost: {reason}" + ("" if cause is None else f": {cause}"))
+        note = "" if acquisition is None or acquisition.is_inherited else acquisition.timers.note
+        error = LockLost(f"{self._shown} was lost: {reason}" + ("" if cause is None else f": {cause}") + note)
         error.__cause__ = cause
         return error
 

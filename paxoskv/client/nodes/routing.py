@@ -29,6 +29,7 @@ from paxoskv.client.nodes.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWin
 from paxoskv.client.nodes.link import Hooks, Link
 from paxoskv.client.nodes.topology import Route, Topology
 from paxoskv.client.policy import READ, WRITE, Health, Hedging, State
+from paxoskv.client.stalls import stall_note
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.quorum import ReplicaSet, majority
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
@@ -148,7 +149,7 @@ class Router:
                 ):
                     await self._wait_for_change()
         except TimeoutError:
-            raise self.unreachable(timeout) from None
+            raise self.unreachable(timeout, due_at=began + timeout) from None
         if self._chosen is not None and not self._chosen.usable:
             await self._chosen.first_attempt(min(_CHOSEN_S, timeout))
         # The grace period lets keys start at their usual coordinators, and exposes mixed clusters before any write.
@@ -401,9 +402,11 @@ class Router:
     def _is_connected(self) -> bool:
         return any(link.connection for link in self.links)
 
-    def unreachable(self, timeout: float) -> PaxosKVError:
-        """Build the error for a call that found no node to send to."""
+    def unreachable(self, timeout: float, due_at: float | None = None) -> PaxosKVError:
+        """Build the error for a call that found no node to send to. `due_at` is its deadline, in the loop's time."""
         reasons = "; ".join(map(_explain, self.links))
+        if due_at is not None:
+            reasons += stall_note(asyncio.get_running_loop().time() - due_at, timeout)
         if self._is_connected():
             return Unavailable(f"no node was ready within {timeout:g} s: {reasons}")
         causes = {link.cause for link in self.links}

@@ -8,6 +8,7 @@ from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.policy import State
 from paxoskv.client.requests.failover import Failover
+from paxoskv.client.stalls import stall_note
 from paxoskv.core.errors import NotReached, OutcomeUnknown, Overloaded, PaxosKVError, ShuttingDown, Unavailable
 
 _BACKOFF_S_MAX: Final = 0.1
@@ -82,7 +83,7 @@ async def _repeat[ResultT](
         link = router.pick(b"", tried, True) if node is None else router.link_to(node)
         return None if link is None or link in tried or link.state(True) is State.DOWN else link
 
-    link = None
+    link, due_at = None, asyncio.get_running_loop().time() + seconds
     try:
         async with asyncio.timeout(seconds):
             while True:
@@ -101,8 +102,9 @@ async def _repeat[ResultT](
                         raise
                     failure = error
     except TimeoutError:
+        note = stall_note(asyncio.get_running_loop().time() - due_at, seconds)
         if failure is None and link is not None:
-            failure = Unavailable(f"{link.address}: no answer to {name} within {seconds:g} s")
+            failure = Unavailable(f"{link.address}: no answer to {name} within {seconds:g} s{note}")
         elif failure is None and node is not None:
-            failure = NotReached(f"node {node} could not be reached within {seconds:g} s")
-        raise failure or router.unreachable(seconds) from None
+            failure = NotReached(f"node {node} could not be reached within {seconds:g} s{note}")
+        raise failure or router.unreachable(seconds, due_at) from None

@@ -1,18 +1,20 @@
 """A transaction that is built action by action, and sent as one request."""
 
 from collections.abc import Callable, Coroutine
-from enum import Enum
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from paxoskv.client import answers, direct_writes
 from paxoskv.client.arguments import (
+    OMITTED,
     Data,
+    Omitted,
     Seconds,
     Value,
     bytes_of,
     expiry_of,
     lifetime_ms_of,
     seconds_of,
+    value_condition,
     value_of,
     version_of,
 )
@@ -23,13 +25,6 @@ from paxoskv.client.transactions.execution import check_counts, execute
 from paxoskv.core.errors import BadRequest, PaxosKVError
 from paxoskv.core.operations import APPEND, CAS, DELETE, EXISTS, EXPIRE, GET, INCR, NEVER, OK, PUT, SWAP
 from paxoskv.core.transaction import CHECK, Action
-
-
-class _Omitted(Enum):
-    OMITTED = 0
-
-
-_OMITTED: Final = _Omitted.OMITTED
 
 
 class Actions:
@@ -47,7 +42,7 @@ class Actions:
         key: Data,
         *,
         version: int | None = None,
-        value: Value | _Omitted | None = _OMITTED,
+        value: Value | Omitted | None = OMITTED,
         exists: bool | None = None,
     ) -> Self:
         """Require a key to be in a given state. Give exactly one of `version`, `value` and `exists`.
@@ -58,11 +53,11 @@ class Actions:
             value: The value that the key must have. `None` means that it must be absent.
             exists: Whether the key must exist or be absent.
         """
-        if (version is not None) + (value is not _OMITTED) + (exists is not None) != 1:
+        if (version is not None) + (value is not OMITTED) + (exists is not None) != 1:
             raise BadRequest("a check takes exactly one of version, value and exists")
         condition: bytes | int | None
-        if value is not _OMITTED:
-            condition = 0 if value is None else value_of(value, "value to compare with")
+        if value is not OMITTED:
+            condition = value_condition(value)
         elif exists is None:
             condition = version_of(version, "version")
         elif type(exists) is bool:

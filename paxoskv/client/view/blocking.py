@@ -10,6 +10,7 @@ from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, Blocki
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.fence import Holder
 from paxoskv.client.leases.loss import LeaseLoss
+from paxoskv.client.locks.once import JobRun
 from paxoskv.client.results import Counter, Entry, Found
 from paxoskv.client.transactions.atomic import BlockingAtomic
 from paxoskv.client.transactions.transact import LeaseAndKey
@@ -82,6 +83,17 @@ class _Client(Protocol):
     def watch(self, key: bytes | None, *, prefix: bytes | None, skip_renewals: bool) -> BlockingWatch: ...
     def lock(self, name: bytes, ttl: Seconds, *, timeout: Seconds | None) -> BlockingLock: ...
     def semaphore(self, name: bytes, limit: int, ttl: Seconds, *, timeout: Seconds | None) -> BlockingSemaphore: ...
+    def once_per(
+        self,
+        name: bytes,
+        period: Seconds,
+        job: Callable[[BlockingLock], object],
+        *,
+        retry_failed: bool,
+        ttl: Seconds,
+        timeout: Seconds | None,
+    ) -> bool: ...
+    def last_run(self, name: bytes, *, timeout: Seconds | None) -> JobRun | None: ...
     def election(self, name: bytes, ttl: Seconds) -> BlockingElection: ...
     def lease(self, ttl: Seconds) -> BlockingLease: ...
 
@@ -307,6 +319,24 @@ class BlockingView[V]:
     ) -> BlockingSemaphore:
         """See `View.semaphore`."""
         return self._client.semaphore(self.key(name), limit, ttl, timeout=timeout)
+
+    def once_per(
+        self,
+        name: Data,
+        period: Seconds,
+        job: Callable[[BlockingLock], object],
+        *,
+        retry_failed: bool = False,
+        ttl: Seconds = 10.0,
+        timeout: Seconds | None = None,
+    ) -> bool:
+        """See `View.once_per`."""
+        stored = self.key(name)
+        return self._client.once_per(stored, period, job, retry_failed=retry_failed, ttl=ttl, timeout=timeout)
+
+    def last_run(self, name: Data, *, timeout: Seconds | None = None) -> JobRun | None:
+        """See `View.last_run`."""
+        return self._client.last_run(self.key(name), timeout=timeout)
 
     def election(self, name: Data, ttl: Seconds = 10.0) -> BlockingElection:
         """See `View.election`."""

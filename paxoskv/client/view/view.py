@@ -9,6 +9,7 @@ from paxoskv.client.fence import Holder
 from paxoskv.client.leases.lease import Lease
 from paxoskv.client.locks.election import Election
 from paxoskv.client.locks.lock import Lock, Semaphore
+from paxoskv.client.locks.once import JobRun
 from paxoskv.client.results import Counter, Entry, Found
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.transact import LeaseAndKey
@@ -82,6 +83,17 @@ class _Client(Protocol):
     def watch(self, key: bytes | None, *, prefix: bytes | None, skip_renewals: bool) -> Watch: ...
     def lock(self, name: bytes, ttl: Seconds, *, timeout: Seconds | None) -> Lock: ...
     def semaphore(self, name: bytes, limit: int, ttl: Seconds, *, timeout: Seconds | None) -> Semaphore: ...
+    async def once_per(
+        self,
+        name: bytes,
+        period: Seconds,
+        job: Callable[[Lock], object],
+        *,
+        retry_failed: bool,
+        ttl: Seconds,
+        timeout: Seconds | None,
+    ) -> bool: ...
+    async def last_run(self, name: bytes, *, timeout: Seconds | None) -> JobRun | None: ...
     def election(self, name: bytes, ttl: Seconds) -> Election: ...
     def lease(self, ttl: Seconds) -> Lease: ...
 
@@ -94,8 +106,8 @@ class View[V]:
     yields each `ViewItem`. Errors, `LeaseLoss` and a lock's `name` have the stored key and bytes.
 
     `None` cannot be stored. The codec cannot decode the key of a lock, so keep locks out of the prefixes that you scan.
-    There is no `cas`, because equal values may be encoded differently; use `if_version` or `update()`. For `swap` and
-    `append`, call the client with `key()`.
+    There is no `cas` or `if_value`, because equal values may be encoded differently; use `if_version` or `update()`.
+    For `swap` and `append`, call the client with `key()`.
 
     Raises:
         BadRequest: The codec cannot encode a value. Nothing was written.
@@ -307,6 +319,24 @@ class View[V]:
     def semaphore(self, name: Data, limit: int, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> Semaphore:
         """See `Client.semaphore`."""
         return self._client.semaphore(self.key(name), limit, ttl, timeout=timeout)
+
+    async def once_per(
+        self,
+        name: Data,
+        period: Seconds,
+        job: Callable[[Lock], object],
+        *,
+        retry_failed: bool = False,
+        ttl: Seconds = 10.0,
+        timeout: Seconds | None = None,
+    ) -> bool:
+        """See `Client.once_per`."""
+        stored = self.key(name)
+        return await self._client.once_per(stored, period, job, retry_failed=retry_failed, ttl=ttl, timeout=timeout)
+
+    async def last_run(self, name: Data, *, timeout: Seconds | None = None) -> JobRun | None:
+        """See `Client.last_run`."""
+        return await self._client.last_run(self.key(name), timeout=timeout)
 
     def election(self, name: Data, ttl: Seconds = 10.0) -> Election:
         """See `Client.election`. The leader's value does not use the codec."""

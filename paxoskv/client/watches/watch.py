@@ -8,6 +8,7 @@ from typing import Any
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of
 from paxoskv.client.mistakes import AsyncOnly
+from paxoskv.client.stalls import stall_note
 from paxoskv.client.store import Event, Owner
 from paxoskv.client.watches.polls import Topic
 from paxoskv.client.watches.reader import WatchReader
@@ -199,13 +200,14 @@ class Watch(AsyncGenerator[Event], AsyncOnly):
 
     async def _wait_for_first_state(self, timeout: Seconds | None) -> bool:
         """Return whether the first state can be taken. If not, the watch is closed."""
-        seconds = seconds_of_wait(timeout)
+        seconds, now = seconds_of_wait(timeout), current_machine().monotonic
+        due_at = now() + seconds
         if (reader := self._start()) is not None and not self.is_complete:
             await reader.wait(seconds, True)
         if (reader := self._start()) is None:
             return False
         if not reader.backlog.has_first_state:
-            reason = "" if reader.error is None else f": {reader.error}"
+            reason = ("" if reader.error is None else f": {reader.error}") + stall_note(now() - due_at, seconds)
             raise Unavailable(f"the watch did not get its first state within {seconds:g} s{reason}") from reader.error
         return True
 

@@ -103,6 +103,9 @@ class Host(Machine):
     def cpu_s(self) -> float:
         return 0.0
 
+    def process_name(self) -> str:
+        return f"{self.name} pid 1"
+
     def wall_ms(self) -> int:
         return _START_UNIX_MS + int(1000 * (self.oscillator_s() + self.wall_error_s))
 

@@ -40,6 +40,11 @@ class Machine:
         """Return the CPU time that the calling thread has used."""
         return time.thread_time()
 
+    def process_name(self) -> str:
+        """Return what tells an operator where this process runs."""
+        host = os.fsencode(os.uname().nodename).decode(errors="backslashreplace")
+        return f"{host} pid {os.getpid()}"
+
     def wall_ms(self) -> int:
         """Return milliseconds since the Unix epoch by this machine's clock, which may be wrong."""
         return time.time_ns() // 1_000_000

@@ -75,6 +75,10 @@ def test_conditions_on_versions(paxoskv: Call) -> None:
     assert paxoskv("put", "lock", "yours", "--if-version", "0").exit_code == ABSENT_OR_CONFLICT
     assert paxoskv("delete", "lock", "--if-version", "1").exit_code == ABSENT_OR_CONFLICT
     assert paxoskv("delete", "lock", "--if-version", version).exit_code == DONE
+    paxoskv("put", "lock", "mine")
+    for other in ("yours", ""):
+        assert paxoskv("delete", "lock", "--if-value", other).exit_code == ABSENT_OR_CONFLICT
+    assert paxoskv("delete", "lock", "--if-value", "mine").exit_code == DONE
 
 
 # 1: absent, or the condition does not hold.

@@ -80,6 +80,35 @@ def test_the_exit_code_is_the_commands_and_the_lock_is_released(cluster, kv, nam
     assert kv.get(name).value is None
 
 
+CENTURY = ("--once-per", "36500d")
+
+
+def test_a_command_runs_once_per_period_and_only_a_retry_repeats_a_failure(cluster, kv, name):
+    def run(code, *flags):
+        return finish(cluster, name, *CENTURY, *flags, "--", "sh", "-c", f"echo ran; exit {code}")
+
+    assert [run(7), run(0)] == [(7, "ran\n", ""), (0, "", "")]
+    assert (kv.last_run(name).result, kv.last_run(name).failure) == ("failed", "exit code 7")
+    assert [run(0, "--retry-failed"), run(0, "--retry-failed")] == [(0, "ran\n", ""), (0, "", "")]
+    shown = json.loads(run(0, "--json")[1])
+    assert (shown["ran"], shown["last_run"]["result"]) == (False, "succeeded")
+    assert not kv.once_per(name, 36500 * 86_400, print)
+
+
+@pytest.mark.parametrize("flags", [("--retry-failed",), (*CENTURY, "--limit", "2"), ("--once-per", "0.5s")])
+def test_a_period_with_unsuitable_options_is_a_usage_error(cluster, kv, name, flags):
+    code, output, errors = finish(cluster, name, *flags, "--", "echo", "ran")
+    assert (code, output, kv.last_run(name)) == (2, "", None)
+    assert "--once-per" in errors
+
+
+def test_a_waiter_that_gives_up_names_the_holder(cluster, kv, name):
+    with kv.lock(name, 60):
+        code, _, errors = finish(cluster, name, "--wait", "0", "--", "true")
+    assert code == 3
+    assert f"its holder is '{os.uname().nodename} pid {os.getpid()}'" in errors
+
+
 def test_the_command_gets_its_token_and_the_exact_arguments_and_environment(cluster, kv, name):
     odd = os.fsdecode(b"\xff \n" + "é".encode()) * 20_000
     before = kv.put(name, "x")

@@ -352,7 +352,7 @@ def test_closing_the_client_ends_an_exit_that_is_stuck():
                 await kv.close()
                 assert not await closing
             await asyncio.sleep(0.01)
-            assert lease._tasks() == []
+            assert lease._set.tasks() == []
 
     run(script)
 
@@ -503,7 +503,7 @@ def test_cancelling_the_tasks_of_a_lease_is_reported_and_a_put_starts_them_again
     async def script(stage, kv):
         lease = kv.lease(TTL)
         await lease.put("k", "mine")
-        for task in [*kv._background._tasks, *lease._tasks()]:
+        for task in [*kv._background._tasks, *lease._set.tasks()]:
             task.cancel()
         loss = await lease.wait_lost(TTL)
         assert (loss, lease.lost) == (paxoskv.LeaseLoss(b"k", "stopped"), {b"k": loss})
@@ -533,7 +533,7 @@ def test_a_shutdown_that_cancels_all_tasks_of_the_lease_still_deletes_its_keys()
     async def script(stage, kv):
         async with kv.lease(60) as lease:
             await lease.put("k", "mine")
-            for task in [*kv._background._tasks, *lease._tasks()]:
+            for task in [*kv._background._tasks, *lease._set.tasks()]:
                 task.cancel()
         assert (await kv.get("k")).value is None
 

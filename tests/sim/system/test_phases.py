@@ -68,7 +68,7 @@ def lose_the_next_reply(kv, name):
 def test_a_key_of_a_lease_takes_exactly_the_transitions_of_its_table(monkeypatch):
     async def script(stage, kv):
         async def reach(phase):
-            assert await stage.world.wait_until(lambda: lease._keys[b"k"].phase is phase, 4 * TTL, poll_s=0.01)
+            assert await stage.world.wait_until(lambda: lease._set.keys[b"k"].phase is phase, 4 * TTL, poll_s=0.01)
             assert lease.holds("k") == (phase is lease_key.KeyPhase.RENEWING)
 
         async def put_after_another_writer(*arguments, **options):
