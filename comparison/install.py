@@ -90,7 +90,7 @@ def go_driver() -> str:
         "GOCACHE": str(BUILD / "go-cache"),
     }
     built = subprocess.run(
-        ["go", "build", "-o", str(BUILD / "load"), "."],
+        ["go", "build", "-trimpath", "-o", str(BUILD / "load"), "."],
         cwd=_DRIVERS / "go",
         env=environment,
         capture_output=True,

@@ -412,7 +412,8 @@ func (this *load) count(into *tally, began time.Time, err error) {
 		}
 		return
 	}
-	bin := int(now.Sub(this.began).Seconds() / binSeconds)
+	// A worker that has waited for a core can be before the first bin or beyond the last.
+	bin := int(math.Max(0, math.Min(now.Sub(this.began).Seconds()/binSeconds, float64(len(this.succeeded)-1))))
 	if err != nil {
 		into.errors[reason(err)]++
 		atomic.AddInt64(&this.failed[bin], 1)
