@@ -133,6 +133,8 @@ def run_once(periodic: PeriodicJob, lock: BlockingLock, job: Callable[[BlockingL
         if not thread.run(periodic.claim(lock)):
             return False
         try:
+            if not lock.held:
+                raise lock._lock.lost_error()
             if inspect.iscoroutine(outcome := job(lock)):
                 outcome.close()
                 raise BadRequest(ASYNC_JOB)

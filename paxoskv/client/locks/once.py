@@ -9,7 +9,7 @@ A lock keeps runs from overlapping, but forgets them. So the key `NAME#last` rec
 4. Runs the job, and adds the result to the record unless another run has replaced that.
 
 (Z1) A record covers its own period and all earlier ones. For a caller that retries failures, only a success does.
-(Z2) A claim needs the lock, so a holder that was paused uses up no period.
+(Z2) The claim and the start of the job both need the lock, which a holder that was paused may have lost.
 (Z3) Every write names the version that it replaces, and the recorded period never decreases. So without retries, no
      period is claimed twice, whatever the clocks do.
 (Z4) A caller that has waited into a later period claims that one. So the waiters that an outage or a long run has held
@@ -129,6 +129,8 @@ class PeriodicJob:
             if not await self.claim(lock):
                 return False
             async with self.recording():
+                if not lock.held:
+                    raise lock.lost_error()  # This process was paused after its claim.
                 if isinstance(outcome := job(lock), Awaitable):
                     await outcome
         return True

@@ -44,6 +44,7 @@ async def fail(lock):
 @rules.catches(
     "Z1", "covers only earlier periods", ONCE + "_read_is_covered", "< self._p", "<= self._p", "paxos", 0, False
 )
+@rules.catches("Z2", "a paused holder starts the job", ONCE + "run", "if not lock.held", "if False", "paxos", 2, True)
 def test_no_period_has_two_runs_under_random_faults(mode, seed, retry_failed):
     rng, runs, outcomes, processes = random.Random(seed), [], Counter(), {}
 
@@ -51,22 +52,25 @@ def test_no_period_has_two_runs_under_random_faults(mode, seed, retry_failed):
         hosts = [stage.world.add_host(f"cron-{number}") for number in range(3)]
         for host in hosts:
             host.wall_error_s += rng.uniform(-0.45, 0.45) * PERIOD_S
-        holders, is_calm = [], False
+        holders, claims, is_calm = [], [], False
 
         async def call(loop):
-            period = loop.machine.wall_ms() // (1000 * PERIOD_S)
+            called_at_ms = loop.machine.wall_ms()
+            period = called_at_ms // (1000 * PERIOD_S)
 
             async def job(lock):
                 assert not (lock.held and any(each.held for each in holders)), "runs overlap"
                 holders.append(lock)
                 runs.append(period)
+                claims.append(periodic.last.period)
                 await asyncio.sleep(0.01 if is_calm else rng.choice((0.01, 0.01, 0.5, 2.5)))
                 if not is_calm and rng.random() < 0.3:
                     raise KeyError
 
             try:
                 async with stage.connect(timeout=1, retry_writes=rng.random() < 0.5) as client:
-                    outcome = await client.once_per("job", PERIOD_S, job, retry_failed=retry_failed, ttl=TTL_S)
+                    periodic = PeriodicJob(client, "job", PERIOD_S, retry_failed, called_at_ms)
+                    outcome = await periodic.run(client.lock("job", TTL_S), job)
             except (paxoskv.PaxosKVError, KeyError) as error:
                 outcome = type(error)
             finally:
@@ -79,11 +83,11 @@ def test_no_period_has_two_runs_under_random_faults(mode, seed, retry_failed):
                 processes[stage.world.start_process(loop.machine, call)] = None
 
         async def observe():
-            """Once a success is recorded, no caller of that period or an earlier one starts the job."""
+            """Note each recorded success, and how many runs had begun by then."""
             async for _ in kv.watch("job#last"):
                 with contextlib.suppress(paxoskv.PaxosKVError):
                     if (last := await kv.last_run("job")) and last.result == "succeeded":
-                        successes.append((last.period.timestamp() // PERIOD_S, len(runs)))
+                        successes.append((last.period, len(claims)))
 
         successes, observer = [], asyncio.create_task(observe())
         for host in hosts:
@@ -112,11 +116,11 @@ def test_no_period_has_two_runs_under_random_faults(mode, seed, retry_failed):
         observer.cancel()
         assert runs[settled:] == [*range(runs[settled], runs[settled] + 3)], "each calm period has one run"
         assert successes
-        assert all(later > period for period, seen in successes for later in runs[seen:])
+        assert all(later > period for period, seen in successes for later in claims[seen:])
 
     run(script, mode)
     assert retry_failed or len(runs) == len(set(runs))
-    assert min(outcomes[True], outcomes[False], outcomes[KeyError]) > 0, outcomes
+    assert {True, False} < outcomes.keys(), "some calls must have failed"
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
