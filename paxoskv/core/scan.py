@@ -264,11 +264,18 @@ class LocalPages:
         self._asked: dict[int, _PageRequest] = {}
         self._waiting: deque[_PageRequest] = deque()
         self._saved: dict[int, Found] = {}
-        self.ready: deque[tuple[int, _PageRequest, Sequence[tuple[bytes, bytes]], bytes | None]] = deque()
+        self._long: deque[_PageRequest] = deque()
+        """Long pages that the listings may be able to serve. They wait for `advance`, which limits the work."""
+        self._ready: deque[tuple[int, _PageRequest, Sequence[tuple[bytes, bytes]], bytes | None]] = deque()
         """Results from storage that wait for `advance`."""
         self._used_at = 0.0
         self._was_in_memory = False
         """Whether every record of the last page was resident."""
+
+    @property
+    def has_work(self) -> bool:
+        """Whether `advance` is due."""
+        return bool(self._ready or self._long)
 
     @property
     def checkpoints(self) -> int:
@@ -295,34 +302,42 @@ class LocalPages:
     ) -> None:
         """Call `found` with up to `limit` keys from `start` on. That may be at once, or never if the disk hangs.
 
-        Only a page that a client waits for (`is_awaited`), or one with a limit below FEW_KEYS, is served at once. So
-        background passes neither recurse nor fill the listings. With `heads`, stored records may be cut to HEAD_BYTES.
+        Only a limit below FEW_KEYS is served at once. A longer page uses the listings only if a client may be waiting
+        for it (`is_awaited`), so that sweeps and moves do not fill them. With `heads`, stored records may be cut to
+        HEAD_BYTES.
         """
         self._used_at = now
-        if len(self._waiting) >= _PAGES_WAITING_MAX:
+        if len(self._waiting) + len(self._long) >= _PAGES_WAITING_MAX:
             return
         assumes_resident = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
-        uses_listings = is_awaited or (limit is not None and limit < FEW_KEYS)
-        request = _PageRequest(start, end, limit, found, heads, assumes_resident, uses_listings)
-        if not self._serve_from_listings(request):
+        is_short = limit is not None and limit < FEW_KEYS
+        request = _PageRequest(start, end, limit, found, heads, assumes_resident, is_short or is_awaited)
+        if is_awaited and not is_short:
+            self._long.append(request)
+        else:
+            self._serve(request)
+
+    def _serve(self, request: _PageRequest) -> int:
+        """Deliver the page if its keys are known and resident, or else ask storage. Returns how many keys it listed."""
+        keys = self._list(request) if request.uses_listings else None
+        if keys is not None and self._records.resident.has_all(keys):
+            request.found(keys, {}, after(keys[-1]) if len(keys) == self._keys_max(request.limit) else None)
+        else:
             self._waiting.append(request)
             self._begin()
+        return 0 if keys is None else len(keys)
 
-    def _serve_from_listings(self, request: _PageRequest) -> bool:
-        """Deliver the page at once if its keys are known and all their records are resident."""
+    def _list(self, request: _PageRequest) -> list[bytes] | None:
+        """Return the page's keys, or None if the listings do not cover them."""
         order, limit = self._records.order, self._keys_max(request.limit)
-        if order is None or not limit or not request.uses_listings:
-            return False
+        if order is None or not limit:
+            return None
         stored = order.listings.first(request.start, request.end, limit)
         if stored is None:
-            return False
+            return None
         newer = order.first(request.start, stored[-1] if len(stored) == limit else request.end, limit)
         # The dictionary keeps two sorted runs, which the sort only merges.
-        keys = sorted(dict.fromkeys(stored + newer))[:limit] if newer else stored
-        if not self._records.resident.has_all(keys):
-            return False
-        request.found(keys, {}, after(keys[-1]) if len(keys) == limit else None)
-        return True
+        return sorted(dict.fromkeys(stored + newer))[:limit] if newer else stored
 
     def _keys_max(self, limit: int | None) -> int:
         return self._capacity.page_keys if limit is None else min(limit, self._capacity.page_keys)
@@ -332,7 +347,7 @@ class LocalPages:
         records = self._records
         order = records.order
         if order is None or self._is_bloated(order):
-            if self._asked or self.ready:
+            if self._asked or self._ready:
                 return
             # Built before the request, so that it covers keys saved while storage answers.
             order = records.order = KeyOrder(records.unsaved(), self._capacity.run_keys)
@@ -357,16 +372,23 @@ class LocalPages:
             return
         asked = self._asked.pop(number, None)
         if asked is not None:
-            self.ready.append((number, asked, records, beyond))
+            self._ready.append((number, asked, records, beyond))
 
     def advance(self) -> None:
-        """Merge results from storage with the unsaved keys and deliver the pages. Call once per iteration."""
+        """Deliver the pages that storage has answered, and a few from the listings. Call once per iteration."""
+        self._merge_results()
+        listed = 0
+        while self._long and listed < self._capacity.page_keys:  # Many scans at once must not hold up other calls.
+            listed += self._serve(self._long.popleft())
+
+    def _merge_results(self) -> None:
+        """Merge results from storage with the unsaved keys, and deliver the pages."""
         order = self._records.order
-        if not self.ready or order is None or not order.advance():
+        if not self._ready or order is None or not order.advance():
             return
         resident = self._records.resident
-        while self.ready:
-            number, request, records, beyond = self.ready.popleft()
+        while self._ready:
+            number, request, records, beyond = self._ready.popleft()
             start, end, limit, found, _, assumes_resident, uses_listings = request
             blobs = dict(records)
             until = end if beyond is None else after(beyond)
@@ -401,7 +423,7 @@ class LocalPages:
     def tick(self, now: float) -> None:
         """Drop the index when it is unused or due for a rebuild."""
         order = self._records.order
-        if order is None or self._asked or self.ready:
+        if order is None or self._asked or self._ready:
             return
         if now > self._used_at + 60.0 or self._is_bloated(order):
             self._records.order = None

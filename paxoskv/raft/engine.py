@@ -543,7 +543,7 @@ class RaftEngine:
 
     def deadline(self) -> float | None:
         context = self.context
-        if self.applier.has_backlog or self.origin.has_internal_work or self.pages.ready:
+        if self.applier.has_backlog or self.origin.has_internal_work or self.pages.has_work:
             return context.now
         # Called on every iteration, so avoid allocating a list for min().
         soonest = self._ticked_at + context.timing.heartbeat_s
@@ -570,7 +570,7 @@ class RaftEngine:
         else:
             self.follower.end_iteration()
         self.origin.answer_reads()
-        if self.pages.ready:
+        if self.pages.has_work:
             self.pages.advance()
         if context.internal_reads:
             context.deliver_internal_results()

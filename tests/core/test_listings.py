@@ -34,7 +34,8 @@ class Store:
 
     def scan(self, start, end, limit):
         answers = []
-        self.pages.page(start, end, lambda *page: answers.append(page), 0.0, limit)
+        self.pages.page(start, end, lambda *page: answers.append(page), 0.0, limit, is_awaited=True)
+        self.pages.advance()
         while self.requests:
             self.reads += 1
             rows = sorted(row for row in self.disk.items() if start <= row[0] < (end or b"z"))
@@ -59,7 +60,7 @@ def check_random_histories():
             if rng.random() < 0.03:
                 store.pages.tick(100.0)
             start, end = rng.choice(KEYS), rng.choice((None, None, rng.choice(KEYS)))
-            found, following = store.scan(start, end, rng.randint(1, 8))
+            found, following = store.scan(start, end, rng.choice((*range(1, 9), 1000)))
             assert found == sorted(
                 row for row in model.items() if row[1] and start <= row[0] < (following or end or b"z")
             )
@@ -74,12 +75,8 @@ def test_pages_match_a_model_under_writes_checkpoints_and_evictions(budget, monk
 @pytest.mark.parametrize(
     ("where", "old", "new"),
     [
-        ("scan:LocalPages._serve_from_listings", "if newer else", "if False else"),
-        (
-            "scan:LocalPages._serve_from_listings",
-            "if not self._records.resident.has_all(",
-            "if False and self._records.resident.has_all(",
-        ),
+        ("scan:LocalPages._list", "if newer else", "if False else"),
+        ("scan:LocalPages._serve", " and self._records.resident.has_all(keys)", ""),
         ("listings:Listings.first", "is_covered or len(keys) == count", "True"),
         ("listings:Listings.first", "not position % 2", "False"),
     ],

@@ -137,7 +137,7 @@ def test_the_key_index_stays_bounded_under_continuous_scans() -> None:
         # Answer the previous round's request, so that pages always overlap.
         for scan in before:
             pages.scanned(scan.number, [], b"\0")
-        while pages.ready:
+        while pages.has_work:
             pages.advance()
         before, asked[:] = asked[:], []
     assert found > 2500
@@ -181,11 +181,15 @@ def test_a_long_page_of_resident_keys_is_read_from_storage_once_if_a_client_wait
         pages.page(start, b"z", lambda keys, _, rest: found.append((keys, rest)), 1.0, limit, is_awaited=is_awaited)
 
     request(b"")
+    pages.advance()
     pages.scanned(asked.pop().number, [(b"a", b"A"), (b"c", b"C"), (b"d", b"D")], None)
     pages.advance()
     records.mark_dirty(records.add(Record(b"b")))
     request(b"")
     request(b"c\0")
+    pages.advance()
+    assert (len(found), pages.has_work) == ((2, True) if is_awaited else (1, False)), "one full page per iteration"
+    pages.advance()
     assert len(asked) == (0 if is_awaited else 2)
     assert found[1:] == ([([b"a", b"b", b"c"], b"c\0"), ([b"d"], None)] if is_awaited else [])
 

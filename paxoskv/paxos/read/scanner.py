@@ -219,6 +219,7 @@ class Scanner(Component):
             size = sum(map(len, chain(page.keys, page.registers.values())))
             self._transit.reply(sender, message.number, page, size)
 
+        # A peer's catch-up sends the same request as its clients' scans, so it uses the listings too.
         self.read(message.start, message.end, message.limit, message.keys_only, found, type(message) is Pages)
 
     def peer_restarted(self, peer: int) -> None:

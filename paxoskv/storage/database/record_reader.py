@@ -271,7 +271,10 @@ class RecordReader:
             rows = min(rows, _RANGE_ROWS)
         found, size, has_more = await self._page(start or b"\0", end, rows, record_min, heads)
         self._record_key_sizes(found)
-        while has_more and len(found) < limit and size < SCAN_BYTES // 2:
+        # A further read is worth its cost if the page is half empty, or if only _RANGE_ROWS has kept it short.
+        enough_bytes = SCAN_BYTES * 7 // 8 if rows == len(found) == _RANGE_ROWS else SCAN_BYTES // 2
+        while has_more and len(found) < limit and size < enough_bytes:
+            enough_bytes = SCAN_BYTES // 2
             limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
             rows = min(limit - len(found), _GROWTH * len(found))
             more, more_size, has_more = await self._page(next(reversed(found)) + b"\0", end, rows, record_min, heads)

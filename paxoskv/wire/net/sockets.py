@@ -51,8 +51,15 @@ def newest_input_age_s(transport: asyncio.BaseTransport) -> float:
 
 
 def socket_input_age_s(connection: socket.socket) -> float:
-    """The same for an open socket on Linux."""
-    age_ms: int = _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))[1]
+    """The same for an open socket on Linux. An OSError without a number is a signal handler's, and propagates."""
+    try:
+        age_ms: int = _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))[1]
+    except struct.error:
+        return 0.0
+    except OSError as error:
+        if error.errno is None:
+            raise
+        return 0.0
     return age_ms / 1000
 
 

@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 from dataclasses import dataclass
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -33,6 +34,7 @@ from paxoskv.client.blocking.channel import SocketChannel
 from paxoskv.client.policy import Hedging
 from paxoskv.client.requests.first_attempt import FirstAttempt
 from paxoskv.tools.local import launcher
+from paxoskv.wire.net.sockets import socket_input_age_s
 
 WAIT_S = 60
 
@@ -632,3 +634,11 @@ def test_a_write_to_a_connection_that_the_loop_has_shut_down_raises_no_sigpipe(p
     finally:
         signal.signal(signal.SIGPIPE, former)
     assert not signals
+
+
+def test_a_socket_without_tcp_info_has_no_unread_time():
+    """The borrower asks after a write has succeeded, so an error here would make the application repeat it."""
+    left, right = socket.socketpair()
+    with left, right:
+        assert socket_input_age_s(left) == 0
+    assert socket_input_age_s(SimpleNamespace(getsockopt=lambda *_: bytes(4))) == 0

@@ -395,7 +395,7 @@ for worker in workers:
 def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lock_values(cluster):
     program = [sys.executable, "-c", PRELOADED, cluster.endpoints[0]]
     done = subprocess.run(program, capture_output=True, text=True, timeout=WAIT_S)
-    (first_id, first_value), (second_id, second_value) = map(str.split, done.stdout.splitlines())
+    (first_id, first_value), (second_id, second_value) = [line.split()[:2] for line in done.stdout.splitlines()]
     assert abs(int(first_id, 16) - int(second_id, 16)) > 2**32, "the id ranges must be far apart"
     assert first_value != second_value
 
