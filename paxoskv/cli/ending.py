@@ -3,8 +3,23 @@
 import asyncio
 import contextlib
 import signal
+import threading
 from collections.abc import Coroutine, Iterator
 from typing import Any
+
+import click
+
+
+def require_main_thread() -> None:
+    """Raise a usage error in any other thread, where Python cannot install signal handlers.
+
+    The functions below call this. A command calls it too if it has handlers of its own, or changes files before them.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        raise click.UsageError(
+            "this command handles signals, so it needs the main thread; run it as a process of its own. "
+            "To start nodes in a test, use paxoskv.testing.start_cluster"
+        )
 
 
 @contextlib.contextmanager
@@ -14,6 +29,7 @@ def interrupt_on_sigterm() -> Iterator[None]:
     def on_terminate(number: int, frame: object) -> None:
         raise KeyboardInterrupt
 
+    require_main_thread()
     before = {signal.SIGTERM: signal.signal(signal.SIGTERM, on_terminate)}
     if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
         before[signal.SIGHUP] = signal.signal(signal.SIGHUP, on_terminate)
@@ -32,6 +48,7 @@ def terminate_on_hangup() -> Iterator[None]:
         signal.signal(signal.SIGHUP, lambda *_: None)
         signal.raise_signal(signal.SIGTERM)
 
+    require_main_thread()
     before = signal.getsignal(signal.SIGHUP)
     if before is signal.SIG_DFL:
         signal.signal(signal.SIGHUP, on_hangup)
@@ -60,6 +77,11 @@ def run_until_sigterm[T](main: Coroutine[Any, Any, T]) -> T:
         task.cancel()
         task.get_loop().call_soon_threadsafe(lambda: None)
 
+    try:
+        require_main_thread()
+    except click.UsageError:
+        main.close()  # Python would warn that it was never awaited.
+        raise
     before = signal.signal(signal.SIGTERM, on_terminate)
     try:
         return asyncio.run(outer())

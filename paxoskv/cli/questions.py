@@ -6,7 +6,7 @@ import sys
 import click
 
 from paxoskv.cli import Interrupted
-from paxoskv.cli.ending import interrupt_on_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm, require_main_thread
 from paxoskv.cli.streams import say
 
 
@@ -17,6 +17,7 @@ def can_ask() -> bool:
 
 def require_consent(question: str, otherwise: str) -> None:
     """Return if the answer is yes. Any other answer, or a signal, raises Interrupted with the text `otherwise`."""
+    require_main_thread()
     # The handler of a running event loop would only cancel a task, and leave the read blocked.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:

@@ -70,7 +70,9 @@ def value_of(value: Value, what: str = "value") -> bytes:
         return b"%d" % value
     if isinstance(value, str | bytes | bytearray | memoryview):
         return bytes_of(value, what)
-    raise BadRequest(f"a {what} is bytes, str or int, not {type(value).__name__}; for other types, use a view")
+    raise BadRequest(
+        f"a {what} is bytes, str or int, not {type(value).__name__}; for other types, use a view with a codec"
+    )
 
 
 def value_condition(value: Value | None) -> bytes | int:

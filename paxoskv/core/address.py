@@ -26,7 +26,7 @@ class Address(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Address:
-        """Parse `host:port` or `[ipv6]:port`, optionally as a tcp:// or redis:// URL. Raises ValueError."""
+        """Parse `host:port` or `[ipv6]:port`, optionally as a paxoskv://, tcp:// or redis:// URL. Raises ValueError."""
         host, _, port = _strip_url(text.strip()).rpartition(":")
         bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
         is_number = port.isascii() and port.isdecimal() and len(port) <= 5
@@ -45,8 +45,8 @@ def _strip_url(text: str) -> str:
     scheme, separator, rest = text.lower().partition("://")
     if not separator:
         return text
-    if scheme not in ("tcp", "redis"):
-        raise ValueError(f"{scheme}:// is not supported: {_FORMAT}, or a tcp:// or redis:// URL")
+    if scheme not in ("paxoskv", "tcp", "redis"):
+        raise ValueError(f"{scheme}:// is not supported: {_FORMAT}, or a paxoskv://, tcp:// or redis:// URL")
     if rest.partition("/")[2] not in ("", "0") or "?" in rest:
         raise ValueError(f"a URL cannot have options, a path or a database other than 0: {_FORMAT}")
     return text.split("/")[2]

@@ -85,6 +85,26 @@ async def test_a_scan_stays_inside_its_prefix(kv):
 
 
 @in_both_clients
+async def test_a_view_without_a_codec_stores_what_the_client_stores(kv):
+    view = kv.view("v/")
+    for value, stored in [("é", "é".encode()), (-5, b"-5"), (bytearray(b"a"), b"a"), (memoryview(b"b"), b"b")]:
+        await view.put("put", value)
+        await view.put_many({"many": value})
+        await view.atomic().put("atomic", value).commit()
+        await view.transact(lambda tx, value=value: tx.put("transact", value))
+        updated = await view.update("update", lambda _, value=value: value)
+        assert (type(updated.value), updated.value) == (bytes, stored)
+        async with view.lease() as lease:
+            await lease.put("lease", value)
+            assert [found.value async for found in kv.scan("v/")] == [stored] * 6
+    for value in (True, 1.5, {}):
+        with pytest.raises(BadRequest, match="with a codec"):
+            await view.put("k", value)
+    with pytest.raises(BadRequest, match="codec must return bytes, not str"):
+        await kv.view("v/", SimpleNamespace(encode=str, decode=int)).put("k", 1)
+
+
+@in_both_clients
 async def test_integers_are_stored_as_counters(kv):
     await kv.put("n", -5)
     assert (await kv.incr("n")).value == -4

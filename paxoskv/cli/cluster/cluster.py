@@ -14,6 +14,7 @@ from types import FrameType
 import click
 
 from paxoskv.cli import format_command, json_option
+from paxoskv.cli.ending import require_main_thread
 from paxoskv.cli.params import ElectionTimeout, Keyword, Size, UserPath
 from paxoskv.cli.streams import discard_blocked_output, warn
 from paxoskv.core.engine import MODE_NAMES
@@ -132,6 +133,7 @@ def cluster(
     environment variable: --base-port 8400 is PAXOSKV_BASE_PORT=8400. Nodes also inherit the tuning variables of
     `paxoskv serve`. A node that was added with `paxoskv serve --join` is restarted too if its data is in DIR/node-N.
     """
+    require_main_thread()
     options = ["--fault-injection"] if fault_injection else []
     if cache_bytes is not None:
         options += ["--cache-bytes", str(cache_bytes)]

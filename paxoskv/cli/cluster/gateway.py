@@ -1,19 +1,17 @@
 """`paxoskv gateway`: serve the Redis and HTTP APIs beside an application."""
 
-import signal
 from pathlib import Path
 
 import click
 
 from paxoskv.cli import check_asserts, is_given, json_option
-from paxoskv.cli.cluster.service import ServiceCommand, api_hosts_of, exit_now
+from paxoskv.cli.cluster.service import ServiceCommand, api_hosts_of, exit_on_shutdown_signals
 from paxoskv.cli.data.keys import endpoints_option
 from paxoskv.cli.params import Keyword
 from paxoskv.client.client import connect
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.core.address import Address
 from paxoskv.gateway.listeners import Place, check_exposure, default_places, parse_place
-from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.server.monitoring.logs import LEVELS
 from paxoskv.wire.net import loops
 
@@ -139,8 +137,7 @@ def gateway(
         paxoskv gateway --endpoints a:7401,b:7401,c:7401
         paxoskv gateway --user app --tls-ca ca.crt --listen-redis unix:kv.sock
     """
-    for each in shutdown_signals():
-        signal.signal(each, exit_now)
+    exit_on_shutdown_signals()
     check_asserts()
     # This import is slow, so it follows the signal handlers.
     from paxoskv.frontends.redis.pipeline import OPERATION_S_MAX

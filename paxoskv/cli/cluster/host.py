@@ -1,7 +1,6 @@
 """`paxoskv host`: run all nodes of this host."""
 
 import os
-import signal
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -10,9 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from paxoskv.cli import json_option
-from paxoskv.cli.cluster.service import ServiceCommand, exit_now
+from paxoskv.cli.cluster.service import ServiceCommand, exit_on_shutdown_signals
 from paxoskv.cli.params import config_option
-from paxoskv.server.lifecycle.signals import shutdown_signals
 
 if TYPE_CHECKING:
     from paxoskv.host.directories import Host
@@ -80,8 +78,7 @@ def host(
     Exits with 0 after a clean stop or once the cluster has removed all nodes, with 2 if the settings let no node start,
     and with 3 if no node has a usable data directory.
     """
-    for each in shutdown_signals():
-        signal.signal(each, exit_now)
+    exit_on_shutdown_signals()
     # These imports are slow, so they follow the signal handlers.
     from paxoskv.host.children import Children
     from paxoskv.host.supervisor import Supervisor

@@ -1,12 +1,15 @@
 """What the commands that run a service, `serve` and `gateway`, share."""
 
 import os
+import signal
 from collections.abc import Sequence
 from types import FrameType
 from typing import NoReturn
 
 import click
 
+from paxoskv.cli.ending import require_main_thread
+from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.wire.net.journald import prefix_standard_streams
 from paxoskv.wire.net.systemd import exit_code_after
 
@@ -26,8 +29,14 @@ def api_hosts_of(given: Sequence[str]) -> tuple[str, ...]:
     return tuple([name for text in given for name in text.replace(",", " ").split()])
 
 
-def exit_now(number: int, frame: FrameType | None) -> NoReturn:
-    """Handle a shutdown signal that arrives before the service has started."""
+def exit_on_shutdown_signals() -> None:
+    """Handle the shutdown signals until the service installs its own handlers. There is nothing to clean up yet."""
+    require_main_thread()
+    for each in shutdown_signals():
+        signal.signal(each, _exit_now)
+
+
+def _exit_now(number: int, frame: FrameType | None) -> NoReturn:
     # SystemExit could be swallowed during an import, for example in a weakref callback, and the service would keep
     # running.
     os._exit(exit_code_after(number))

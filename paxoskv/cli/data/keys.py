@@ -57,8 +57,8 @@ def endpoints_option[F: Callable[..., Any]](command: F) -> F:
         envvar="PAXOSKV_ENDPOINTS",
         show_envvar=True,
         metavar="HOST:PORT,...",
-        help="Client addresses of the nodes, or tcp:// or redis:// URLs, separated by commas or whitespace.  [default: "
-        "ports 7401 to 7403 of 127.0.0.1]",
+        help="Client addresses of the nodes, or paxoskv://, tcp:// or redis:// URLs, separated by commas or "
+        "whitespace.  [default: ports 7401 to 7403 of 127.0.0.1]",
     )(login_options(command))
 
 

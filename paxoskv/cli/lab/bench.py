@@ -19,6 +19,7 @@ from rich.text import Text
 from paxoskv import sync
 from paxoskv.cli import DEFINITE_ERROR, Seconds, json_option, make_console
 from paxoskv.cli.data.keys import endpoints_option
+from paxoskv.cli.ending import require_main_thread
 from paxoskv.cli.lab.workload import plan_of, workload_options
 from paxoskv.cli.params import Keyword
 from paxoskv.client.nodes.endpoints import parse_endpoints
@@ -195,6 +196,7 @@ def _check_transaction(plan: Plan) -> None:
 
 
 def _run(plan: Plan, processes: int) -> Outcome:
+    require_main_thread()
     with _progress(plan) as show:
         return run_load(plan, processes, show)
 

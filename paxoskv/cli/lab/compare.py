@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Seconds, check_writable, json_option, make_console, make_folder
-from paxoskv.cli.ending import interrupt_on_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm, require_main_thread
 from paxoskv.cli.lab.workload import plan_of, workload_options
 from paxoskv.cli.params import ElectionTimeout, FilePath, Keyword
 from paxoskv.cli.reports import clear_reports
@@ -97,6 +97,7 @@ def compare(
     pace = Pace(duration or (1.0 if quick else Pace().seconds), quick)
     workload = Load.of(plan_of([], pace.seconds, **options))
     _check_limits(workload)
+    require_main_thread()
     clear_reports({"--html": html})
     make_folder(folder, "--dir")
     chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]

@@ -13,7 +13,7 @@ from rich.text import Text
 from paxoskv.check import Result, Verdict, check, write_html, write_jsonl
 from paxoskv.check.sentences import quote
 from paxoskv.cli import DEFINITE_ERROR, Seconds, json_option, make_console, make_folder
-from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm, require_main_thread, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.cli.reports import clear_reports
 from paxoskv.core.engine import MODE_NAMES
@@ -110,6 +110,7 @@ def demo(
     def say(text: str) -> None:
         click.echo(text, err=as_json)
 
+    require_main_thread()
     out = out or folder or Path(_OUT)
     make_folder(out, "--out", 0o700 if out == folder else 0o777)
     clear_reports({"--out": out / _REPORT_NAME})

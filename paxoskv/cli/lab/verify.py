@@ -14,7 +14,7 @@ from click.core import ParameterSource
 
 from paxoskv.cli import Number, Seconds, is_given, json_option, make_folder, streams
 from paxoskv.cli.data.keys import login_options
-from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm, terminate_on_hangup
+from paxoskv.cli.ending import interrupt_on_sigterm, require_main_thread, run_until_sigterm, terminate_on_hangup
 from paxoskv.cli.params import Keyword, ListOption, UserPath
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.nodes.endpoints import parse_endpoints
@@ -259,6 +259,7 @@ def verify(
     _check_fault_commands(fault_commands, {SEVERAL, *faults})
     if "membership" in faults and nodes == 1:
         raise click.UsageError("the membership fault needs at least two nodes")
+    require_main_thread()
     out = out or _free_folder()
     make_folder(out, "another --out")
     plan = Plan(

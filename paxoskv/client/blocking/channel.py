@@ -8,6 +8,7 @@ socket off for the length of a call. That takes two system calls, and no other t
 import os
 import select
 import socket
+import sys
 from collections.abc import Callable
 from functools import partial
 from types import BuiltinFunctionType
@@ -62,9 +63,11 @@ class SocketChannel:
         self._idle_input.close()
         self._socket.close()
 
-    def __del__(self, close=os.close) -> None:  # type: ignore[no-untyped-def]  # `os` may be gone at exit.
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:  # `sys` may be gone at exit.
+        if is_finalizing():
+            return
         # These are missing if __init__ raised.
         if hasattr(self, "_socket"):
             self._socket.close()
         if hasattr(self, "_bell"):
-            close(self._bell)
+            os.close(self._bell)

@@ -123,9 +123,9 @@ class BlockingClient(Unpicklable):
             caller.thread.begin_close()
             caller.thread.join()
 
-    def __del__(self) -> None:
-        is_open = not getattr(self, "_is_closed", True)  # Missing if __init__ raised.
-        if is_open and not sys.is_finalizing() and os.getpid() in self._callers:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:  # `sys` may be gone at exit.
+        is_open = not is_finalizing() and not getattr(self, "_is_closed", True)  # Missing if __init__ raised.
+        if is_open and os.getpid() in self._callers:
             warnings.warn("a paxoskv client was never closed", ResourceWarning, source=self, stacklevel=2)
             self._thread.begin_close()
 

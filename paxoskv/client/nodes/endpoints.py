@@ -29,9 +29,13 @@ def parse_endpoints(endpoints: str | Iterable[str]) -> list[Address]:
         if "@" in text:
             # The text is left out of the message because it may hold a password.
             raise BadRequest("an endpoint cannot have a user name or password; give host:port, such as 127.0.0.1:7401")
+        scheme = ""
         for word in text.replace(",", " ").split():
+            # A scheme also applies to the addresses after it, so that `paxoskv://a:1,b:2/` may end as any URL does.
+            own_scheme, separator, rest = word.rpartition("://")
+            scheme = own_scheme + separator or scheme
             try:
-                found.append(Address.parse(word))
+                found.append(Address.parse(scheme + rest))
             except ValueError as error:
                 raise BadRequest(f"{word!r} is not a valid endpoint; {error}") from None
     if not found:

@@ -1,8 +1,11 @@
 """Conversions between an application's values and stored bytes."""
 
+from collections.abc import Buffer
 from typing import Any, NoReturn, Protocol, overload
 
 import msgspec
+
+from paxoskv.client.arguments import Value, value_of
 
 
 class Codec[V](Protocol):
@@ -24,11 +27,11 @@ class Codec[V](Protocol):
 
 
 class BytesCodec:
-    """Stores bytes as they are."""
+    """Stores values as the client does, and reads bytes."""
 
-    def encode(self, value: bytes, /) -> bytes:
+    def encode(self, value: Value | Buffer, /) -> bytes:
         """See `Codec.encode`."""
-        return bytes(memoryview(value))
+        return bytes(memoryview(value)) if isinstance(value, Buffer) else value_of(value)
 
     def decode(self, data: bytes, /) -> bytes:
         """See `Codec.decode`."""

@@ -1,14 +1,14 @@
 """A view's prefix and codec, and the translation of keys, values and results that every part of it shares."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Buffer, Callable, Iterable, Mapping, Sized
 from typing import Any, NamedTuple
 
 from paxoskv.client import bulk
 from paxoskv.client.arguments import Data, bytes_of, key_text
 from paxoskv.client.mistakes import warns_if_compared_with_value
 from paxoskv.client.results import Entry
-from paxoskv.client.view.codecs import Codec, MsgpackCodec
+from paxoskv.client.view.codecs import BytesCodec, Codec, MsgpackCodec
 from paxoskv.core.errors import BadRequest, DecodeError, PaxosKVError
 
 
@@ -84,7 +84,10 @@ class Scope[V]:
         try:
             if value is None:
                 raise TypeError("None stands for an absent key; delete the key instead")
-            return bytes(memoryview(self.codec.encode(value)))
+            data: object = self.codec.encode(value)
+            if not isinstance(data, Buffer):
+                raise TypeError(f"the codec must return bytes, not {type(data).__name__}")
+            return bytes(memoryview(data))
         except Exception as error:
             raise BadRequest(f"the value for key {key_text(self.key(key))} cannot be encoded: {error}") from error
 
@@ -164,4 +167,7 @@ class Updater[V]:
 
     def entry(self, written: Entry) -> ViewEntry[V]:
         """Return the result of the update."""
+        codec: object = self._scope.codec
+        if isinstance(codec, BytesCodec):  # The function may have returned a str or an int.
+            return self._scope.entry(self._scope.key(self._key), written)
         return ViewEntry(self._value, written.version)

@@ -2,7 +2,8 @@
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator
+import sys
+from collections.abc import AsyncGenerator, Callable
 from types import TracebackType
 from typing import Any
 
@@ -123,8 +124,8 @@ class Watch(AsyncGenerator[Event], AsyncOnly):
         if reader is not None and reader.is_in_own_loop() and not reader.task.done():
             await asyncio.wait([reader.task])
 
-    def __del__(self) -> None:
-        if hasattr(self, "_reader"):  # Missing in a deep copy that has failed.
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:  # `sys` may be gone at exit.
+        if not is_finalizing() and hasattr(self, "_reader"):  # Missing in a deep copy that has failed.
             self.close()
 
     async def __aenter__(self) -> Watch:
