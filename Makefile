@@ -57,7 +57,7 @@ ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
 	record-times has-release-tools \
-	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes test-libraries soak clean
+	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel client-wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes test-libraries soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -88,6 +88,7 @@ help:
 	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
 	@echo "make wheel         build the wheel for deployments into $(DIST)/, with the hot modules compiled; needs a C compiler"
 	@echo "make compiled      install that wheel into $(COMPILED_VENV)"
+	@echo "make client-wheel  build paxoskv-client, the clients without the server, into $(DIST)/"
 	@echo "make clean         remove the virtual environments that make created, the site and caches"
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
@@ -289,6 +290,11 @@ $(WHEEL): pyproject.toml setup.py Makefile $(shell $(SOURCES))
 	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy build/venv/bin/python -c 'from setuptools.build_meta import build_wheel; build_wheel("$(DIST)", {"quiet": "1"})'
 	@mv build/stamp $@
 	@rm -rf build
+
+client-wheel: $(ENVIRONMENT)
+	@rm -f $(DIST)/paxoskv_client-*.whl
+	@$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir $(DIST) ./paxoskv-client
+	@ls $(DIST)/paxoskv_client-*.whl
 
 compiled: wheel
 	@$(MAKE) --no-print-directory --silent $(COMPILED)

@@ -10,11 +10,13 @@
 """
 
 import importlib
+import importlib.machinery
 
 # Fork handlers run in reverse order of registration. That of logging takes a lock which the lazy imports need, so it
 # must be registered before the handler that waits for them.
 import logging  # noqa: F401
 import os
+import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -163,6 +165,26 @@ _EXPORTS = {
 }
 
 
+class _MissingModules:
+    """The last finder of the import system. It explains why paxoskv-client lacks a module of this package."""
+
+    @staticmethod
+    def find_spec(name: str, path: object = None, target: object = None) -> None:
+        # `from paxoskv import Misspelled` also looks for a module, and should keep its usual error.
+        if name.startswith("paxoskv.") and name.islower():
+            # The error has no `name`, because `from paxoskv import testing` would then replace it with its own.
+            raise ModuleNotFoundError(
+                f"paxoskv-client has only the clients, and no module {name!r}. For nodes, commands, paxoskv.testing "
+                "and paxoskv.check, uninstall paxoskv-client and install the full package, paxoskv"
+            )
+
+
+# Both distributions install this file, and only the full one has the commands.
+_IS_CLIENT_ONLY = importlib.machinery.PathFinder.find_spec("paxoskv.__main__", __path__) is None
+if _IS_CLIENT_ONLY:
+    sys.meta_path.append(_MissingModules)
+
+
 def _import_exports() -> None:
     """Bind all public names. The order is fixed, so that two threads cannot deadlock on the modules' locks."""
     for path, names in _EXPORTS.items():
@@ -186,9 +208,13 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> object:
         if name == "__version__":
             # This import takes a sixth of a short command's run time.
-            from importlib.metadata import version
+            from importlib.metadata import PackageNotFoundError, version
 
-            return version("paxoskv")
+            # Not by `_IS_CLIENT_ONLY`: a tool that bundles an application leaves out the modules that it does not use.
+            try:
+                return version("paxoskv")
+            except PackageNotFoundError:
+                return version("paxoskv-client")
         if name != "sync" and name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         # A fork in another thread must wait for the imports, or the child would inherit their locks and hang.

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 STAMPS = Path(".build/release")
-_PACKAGE = ("paxoskv/", "pyproject.toml", "setup.py", "MANIFEST.in", "Makefile")
+_PACKAGE = ("paxoskv/", "paxoskv-client/", "pyproject.toml", "setup.py", "MANIFEST.in", "Makefile")
 _TESTED = (*_PACKAGE, "docs/", "deploy/", "bench/", "comparison/")
 _TOP_LEVEL = "tests/test_"
 # Each of these is a stage. The first match applies, and the last has the rest.
