@@ -25,7 +25,7 @@ def log_dropped(shown: str, ending: str) -> None:
     collector would then break the exclusion.
     """
     log_mistake(
-        f"{shown} was dropped without being {ending}, so it is renewed until the client closes. "
+        f"{shown} was dropped without being {ending}. It is renewed only for as long as its client is open. "
         "Keep a reference to the object for as long as you need it"
     )
 

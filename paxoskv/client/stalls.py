@@ -2,6 +2,7 @@
 
 A blocked event loop, a long garbage collection and a suspended process all end in the same timeouts as a failed
 cluster. The difference is that the timer then fires late, so every error that follows a timer says by how much.
+A stall that ends before the timer is due goes unnoticed.
 """
 
 import math
@@ -9,14 +10,13 @@ from typing import Final
 
 from paxoskv.wire.net.machine import current_machine
 
-# A shorter stall is normal on a busy machine, and is not the cause of the error.
-_STALL_S_MIN: Final = 0.05
-_STALL_SHARE_MIN: Final = 0.1
+# A shorter stall is normal on a busy machine.
+_STALL_S_MIN: Final = 0.1
 
 
-def stall_note(late_s: float, allowed_s: float) -> str:
-    """Return a suffix for an error, or "" if its timer was about on time. `allowed_s` is the timeout or TTL."""
-    if late_s < max(_STALL_S_MIN, _STALL_SHARE_MIN * allowed_s):
+def stall_note(late_s: float) -> str:
+    """Return a suffix for an error whose timer has fired this late, or "" if that is about on time."""
+    if late_s < _STALL_S_MIN:
         return ""
     return f" (this process or its event loop did not run for at least {late_s:.2f} s)"
 
@@ -24,8 +24,7 @@ def stall_note(late_s: float, allowed_s: float) -> str:
 class RenewalTimers:
     """Measures how late the timers of a key's renewal have fired since its last success. Any thread may read it."""
 
-    def __init__(self, ttl: float) -> None:
-        self._ttl = ttl
+    def __init__(self) -> None:
         self._monotonic = current_machine().monotonic
         self._due_at = math.inf
         self._late_s = 0.0
@@ -42,4 +41,4 @@ class RenewalTimers:
     @property
     def note(self) -> str:
         """See `stall_note`. It includes a timer that is overdue now."""
-        return stall_note(max(self._late_s, self._monotonic() - self._due_at), self._ttl)
+        return stall_note(max(self._late_s, self._monotonic() - self._due_at))

@@ -2,12 +2,15 @@
 
 import asyncio
 import contextlib
+import errno
 import json
 import os
+import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import click
@@ -92,7 +95,7 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
 
     \b
     Exit codes, besides the command's own:
-        3    the lock was not acquired, and nothing ran
+        3    nothing ran, usually because the lock was not acquired
         4    the lock was lost after the command had started
         126  the command could not be run
         127  the command was not found
@@ -116,6 +119,8 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
         options["timeout"] = min(options["timeout"], max(wait, _CONNECT_S_MIN))
     job = Job(command)
     try:
+        if period is not None and shutil.which(command[0]) is None:  # Leave the period to a host that has the program.
+            raise CannotRun(command[0], errno.EACCES if os.path.exists(command[0]) else errno.ENOENT)
         code = run_until_sigterm(_lock_and_run(os.fsencode(name), job, ttl, wait, limit, options))
     except KeyboardInterrupt:
         if job.has_started:
@@ -137,27 +142,18 @@ async def _lock_and_run(
             kv = await stack.enter_async_context(
                 paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=options["timeout"])
             )
-        periodic = None
-        if options["period"] is not None:
-            periodic = PeriodicJob(kv, name, options["period"], options["retry_failed"], called_at_ms)
-            if await periodic.has_run():
-                return _skip(periodic, options["as_json"])
         left_s = None if wait is None else max(0.0, wait - round(time.monotonic() - began, 1))
         held = kv.lock(name, ttl, timeout=left_s) if limit == 1 else kv.semaphore(name, limit, ttl, timeout=left_s)
         try:
-            async with contextlib.AsyncExitStack() as holding:
-                with _notice(lambda: f"waiting for {held._shown}{held._describe_holder()}"):
-                    await holding.enter_async_context(held)
-                if periodic is None:
-                    return await _run(job, held, ttl)
-                if not await periodic.claim(held):
-                    return _skip(periodic, options["as_json"])
-                async with periodic.recording():
-                    if code := await _run(job, held, ttl):
-                        periodic.failure = f"exit code {code}"
-                return code
+            with _notice(lambda: f"waiting for {held._shown}{held._describe_holder()}") as notice:
+                run = partial(_run, job, held, ttl, notice)
+                if options["period"] is None:
+                    async with held:
+                        return await run()
+                periodic = PeriodicJob(kv, name, options["period"], options["retry_failed"], called_at_ms)
+                return await _run_once(periodic, held, run, options["as_json"])
         except PaxosKVError as error:
-            # The arguments have been checked, so a BadRequest means that the endpoints now lead to another cluster.
+            # The arguments have been checked, so a BadRequest means another cluster, or a foreign record.
             if not job.has_started and (
                 not error.definite or type(error) in (BadRequest, ConfigurationError, LockNotHeld)
             ):
@@ -168,19 +164,29 @@ async def _lock_and_run(
                 warn(f"{held._shown} could not be released, and may stay taken for up to {ttl:g} s")
 
 
-def _skip(periodic: PeriodicJob, as_json: bool) -> int:
-    """Report a period that has had its run. Without a terminal this is silent, because cron mails any output."""
+async def _run_once(periodic: PeriodicJob, held: paxoskv.Lock, run: Callable[[], Awaitable[int]], as_json: bool) -> int:
+    """Run the command unless its period has had a run. Skipping is silent under cron, which mails any output."""
+    code = 0
+
+    async def run_command(lock: paxoskv.Lock) -> None:
+        nonlocal code
+        if code := await run():
+            periodic.failure = f"exit code {code}"
+
+    if await periodic.run(held, run_command):
+        return code
     last = periodic.last
     assert last is not None
     if as_json:
         say(json.dumps({"ran": False, "last_run": msgspec.to_builtins(last)}))
     elif sys.stderr.isatty():
-        run = f"{last.started_at:%Y-%m-%d %H:%M:%S} UTC on {last.holder!r}"
-        say(f"the command was not run, because this period has a run from {run} (result: {last.result})", err=True)
+        origin = f"{last.started_at:%Y-%m-%d %H:%M:%S} UTC on {last.holder!r}"
+        say(f"the command was not run, because this period has a run from {origin} (result: {last.result})", err=True)
     return 0
 
 
-async def _run(job: Job, held: paxoskv.Lock, ttl: float) -> int:
+async def _run(job: Job, held: paxoskv.Lock, ttl: float, notice: asyncio.TimerHandle) -> int:
+    notice.cancel()
     handle_signals(ENDING_SIGNALS, job.forward)
     for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):  # A suspended holder would lose the lock.
         signal.signal(number, signal.SIG_IGN)
@@ -213,12 +219,12 @@ def _valid_until(held: paxoskv.Lock) -> float:
 
 
 @contextlib.contextmanager
-def _notice(describe: Callable[[], str]) -> Iterator[None]:
+def _notice(describe: Callable[[], str]) -> Iterator[asyncio.TimerHandle]:
     """Tell a user at a terminal what the block is waiting for, if it takes long."""
     timer = asyncio.get_running_loop().call_later(_NOTICE_AFTER_S, lambda: say(describe(), err=True))
     if not sys.stderr.isatty():
         timer.cancel()
     try:
-        yield
+        yield timer
     finally:
         timer.cancel()

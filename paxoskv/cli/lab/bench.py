@@ -150,7 +150,10 @@ def bench(
     if driver in ("blocking", "workers") and (plan.rate or transaction or plan.op not in ("put", "incr")):
         raise click.UsageError(
             f"--driver {driver} supports neither --rate, --transaction, --op rmw nor --op scan; use --driver client"
+            + (" and --clients instead of --workers" if workers else "")
         )
+    if pause >= duration:
+        click.echo(f"warning: a pause of {pause:g} s outlasts the run; for milliseconds, write 50ms", err=True)
     if transaction:
         _check_transaction(plan)
     processes = plan.parts
@@ -166,6 +169,8 @@ def bench(
         "route": plan.route,
         "driver": driver,
     }
+    if driver == "workers":
+        result["pause_s"] = pause
     if counted:
         result["counter"] = _count(plan, outcome)
     if plan.transfers:

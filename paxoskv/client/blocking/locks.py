@@ -129,7 +129,12 @@ def run_once(periodic: PeriodicJob, lock: BlockingLock, job: Callable[[BlockingL
     thread = lock._thread
     if thread.run(periodic.has_run()):
         return False
-    with lock:
+
+    def record_result(error: BaseException | None = None) -> None:
+        with contextlib.suppress(ClientClosed):  # The job has closed the client, or this is a child that it forked.
+            thread.run(periodic.record_result(lock.held, error))
+
+    with periodic.keeping_outcome(), lock:
         if not thread.run(periodic.claim(lock)):
             return False
         try:
@@ -139,11 +144,9 @@ def run_once(periodic: PeriodicJob, lock: BlockingLock, job: Callable[[BlockingL
                 outcome.close()
                 raise BadRequest(ASYNC_JOB)
         except BaseException as error:
-            with contextlib.suppress(ClientClosed):
-                thread.run(periodic.record_result(type(error).__name__, not isinstance(error, Exception)))
+            record_result(error)
             raise
-        with contextlib.suppress(ClientClosed):  # The job has closed the client, or this is a child that it forked.
-            thread.run(periodic.record_result(None))
+        record_result()
     return True
 
 

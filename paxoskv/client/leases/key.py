@@ -34,6 +34,7 @@ Invariants:
 """
 
 import asyncio
+import copy
 import math
 from collections import deque
 from collections.abc import Callable
@@ -174,7 +175,7 @@ class LeaseKey:
         self._valid_until_ms = 0.0
         """The same moment in cluster time."""
         self._lapse: asyncio.TimerHandle | None = None
-        self._timers = RenewalTimers(store.ttl)
+        self._timers = RenewalTimers()
         self._error: PaxosKVError | None = None
         """The latest failure since the last successful write."""
         self._loss: LeaseLoss | None = None
@@ -217,7 +218,8 @@ class LeaseKey:
         if error is not None and not is_transient(error):
             return LeaseLoss(self.key, "refused", error)
         if note := self._timers.note:
-            error = Unavailable(f"{error or 'no renewal has failed'}{note}")
+            error = copy.copy(error or Unavailable("no renewal was confirmed"))
+            error.args = (f"{error}{note}",)
         return LeaseLoss(self.key, "outage", error)
 
     # Requests.

@@ -140,7 +140,7 @@ class Acquisition:
         """Why the latest write has failed. None after a success or a failed condition, or once a holder is seen."""
         self.loss = ""
         """Why the lock was lost, if that is known."""
-        self.timers = RenewalTimers(ttl)
+        self.timers = RenewalTimers()
 
         self._store = store
         self._background = store._background
@@ -367,6 +367,7 @@ class Acquisition:
         # The renewer is not a task of `Background`, which a closing client would cancel without telling the holder.
         # After a close, the renewer runs on until its next renewal fails, and then reports the loss.
         self._renewer = asyncio.create_task(self._renew(on_lost), name=RENEWER_NAME)
+        self._renewer.add_done_callback(lambda _: self.timers.expect())  # It may be cancelled from outside.
         self._tasks += [self._renewer, loop.call_later(_WATCH_AFTER_S, self._start_watch, on_lost)]
         self._hand_over_strays(except_for=self.key)
         # A lock's holder stays first in the queue for a moment. If it left now, the next waiter would spend a failed

@@ -62,7 +62,14 @@ class Lock(AsyncOnly):
     _noun = "lock"
 
     def __init__(
-        self, store: LockStore, name: Data, ttl: Seconds, timeout: Seconds | None, label: bytes | None = None
+        self,
+        store: LockStore,
+        name: Data,
+        ttl: Seconds,
+        timeout: Seconds | None,
+        label: bytes = b"",
+        *,
+        names_process: bool = False,
     ) -> None:
         ttl = as_seconds(ttl)
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
@@ -77,8 +84,8 @@ class Lock(AsyncOnly):
         self._store = store
         self._keys = [self.name]
         self._ttl = ttl
-        self._label = label
-        """What the key's value says about the holder. None stands for the name of the process."""
+        self._label = None if names_process else label
+        """What the key's value says about the holder. None stands for the name of the process that acquires it."""
         self._acquisition: Acquisition | None = None
         """The latest acquisition. `acquire` refuses to start another until this one has ended."""
         self._callers = Callers()
@@ -186,7 +193,7 @@ class Lock(AsyncOnly):
         if acquisition.is_ended:
             raise LockTimeout(f"the wait for {self._shown} was given up")
         if not is_taken:
-            note = stall_note(loop.time() - began - max(timeout, attempt_s), timeout)
+            note = stall_note(loop.time() - began - max(timeout, attempt_s))
             kind, text = self._explain_timeout(acquisition, timeout, max(timeout, loop.time() - began))
             cause = acquisition.obstacle
             if kind is LockTimeout and not acquisition.has_seen_holder:
@@ -339,7 +346,7 @@ class Semaphore(Lock):
     _noun = "semaphore"
 
     def __init__(self, store: LockStore, name: Data, limit: int, ttl: Seconds, timeout: Seconds | None) -> None:
-        super().__init__(store, name, ttl, timeout)
+        super().__init__(store, name, ttl, timeout, names_process=True)
         if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
             raise BadRequest(f"a semaphore's limit is a whole number from 1 to {LIMIT_MAX:,}, not {limit!r}")
         if not self.name:

@@ -21,7 +21,7 @@ import asyncio
 import contextlib
 import dataclasses
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal
 
@@ -35,7 +35,7 @@ from paxoskv.client.locks.lock import Lock
 from paxoskv.client.mistakes import log_mistake
 from paxoskv.client.store import is_transient
 from paxoskv.client.transactions.atomic import Atomic
-from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, OutcomeUnknown, PaxosKVError
+from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, LockLost, OutcomeUnknown, PaxosKVError
 from paxoskv.core.units import TTL_S_MAX
 from paxoskv.wire.net.machine import current_machine
 
@@ -90,6 +90,8 @@ def decode_run(key: bytes, value: bytes | None) -> JobRun | None:
 
 def check_job(job: Callable[[Any], object]) -> None:
     """Refuse a job that cannot be called with a lock, before that uses up a period."""
+    if inspect.isgeneratorfunction(job) or inspect.isasyncgenfunction(job):
+        raise BadRequest("a job cannot be a generator, because calling that runs nothing")
     try:
         inspect.signature(job).bind(None)
     except TypeError as error:
@@ -111,7 +113,10 @@ class PeriodicJob:
         self.last: JobRun | None = None
         """The record as last read or claimed."""
         self.failure: str | None = None
-        """Set it inside `recording` for a run that fails without an exception."""
+        """A job may set this, to fail without an exception."""
+        self._has_ended_holding = False
+        self._error: BaseException | None = None
+        """What the job has raised."""
         self._store = store
         self._key = record_key(name)
         self._period_ms = round(1000 * period)
@@ -125,15 +130,33 @@ class PeriodicJob:
         """See `Client.once_per`."""
         if await self.has_run():
             return False
-        async with lock:
-            if not await self.claim(lock):
-                return False
-            async with self.recording():
-                if not lock.held:
-                    raise lock.lost_error()  # This process was paused after its claim.
-                if isinstance(outcome := job(lock), Awaitable):
-                    await outcome
+        with self.keeping_outcome():
+            async with lock:
+                if not await self.claim(lock):
+                    return False
+                try:
+                    if not lock.held:
+                        raise lock.lost_error()  # This process was paused after its claim.
+                    if isinstance(outcome := job(lock), Awaitable):
+                        await outcome
+                except GeneratorExit:
+                    raise
+                except BaseException as error:
+                    await self.record_result(lock.held, error)
+                    raise
+                await self.record_result(lock.held)
         return True
+
+    @contextlib.contextmanager
+    def keeping_outcome(self) -> Iterator[None]:
+        """Enclose the lock's block. A loss after the job's end, while its result is written, is not the job's."""
+        try:
+            yield
+        except LockLost:
+            if not self._has_ended_holding:
+                raise
+            if self._error is not None:
+                raise self._error from None
 
     async def has_run(self) -> bool:
         """Whether the period is known to be covered. This spares a late caller the wait for a job that still runs."""
@@ -162,36 +185,43 @@ class PeriodicJob:
             return True
         return False
 
-    @contextlib.asynccontextmanager
-    async def recording(self) -> AsyncIterator[None]:
-        """Enclose the run that follows a claim, and record its result."""
-        try:
-            yield
-        except (Exception, asyncio.CancelledError) as error:
-            await self.record_result(type(error).__name__, is_interrupted=not isinstance(error, Exception))
-            raise
-        await self.record_result(self.failure)
-
-    async def record_result(self, failure: str | None, is_interrupted: bool = False) -> None:
-        """Add the result to the claim. If that fails, only log it: the caller must learn the job's own outcome."""
+    def record_result(self, is_held: bool, error: BaseException | None = None) -> Coroutine[Any, Any, None]:
+        """Add the job's outcome to the claim. If that fails, only log it: the caller must get the job's outcome."""
         assert self.last is not None
-        result: Literal["succeeded", "failed"] = "succeeded" if failure is None else "failed"
-        run = dataclasses.replace(self.last, result=result, ended_at=_time_of(self._machine.wall_ms()), failure=failure)
-        writing = self._store._background.finish(self._write_result(run))
-        await asyncio.wait([writing], timeout=_CLEANUP_S if is_interrupted else None)
+        is_interrupted = error is not None and not isinstance(error, Exception | SystemExit)
+        self._has_ended_holding, self._error = is_held and not is_interrupted, error
+        if error is not None and not (isinstance(error, SystemExit) and error.code in (None, 0)):
+            self.failure = type(error).__name__  # The message may have secrets.
+        result: Literal["succeeded", "failed"] = "succeeded" if self.failure is None else "failed"
+        ended_at = _time_of(self._machine.wall_ms())
+        run = dataclasses.replace(self.last, result=result, ended_at=ended_at, failure=self.failure)
+        return self._wait_for_write(run, _CLEANUP_S if is_interrupted else None)
+
+    async def _wait_for_write(self, run: JobRun, timeout: float | None) -> None:
+        await asyncio.wait([self._store._background.finish(self._write_result(run))], timeout=timeout)
 
     async def _write_result(self, run: JobRun) -> None:
+        warning = f"the job has {run.result}, but that may be missing from key {key_text(self._key)}"
         try:
             await self._store.put(self._key, msgspec.json.encode(run), if_version=self._version)
         except PaxosKVError as error:
-            log_mistake(f"the job has {run.result}, but that may be missing from key {key_text(self._key)}: {error}")
+            log_mistake(f"{warning}: {error}")
+        except asyncio.CancelledError:
+            log_mistake(f"{warning}: the client was closed before the cluster answered")
+            raise
 
     async def _read_is_covered(self, timeout: float | None = None) -> bool:
         value, self._version = await self._store.get(self._key, timeout=timeout)
         last = self.last = decode_run(self._key, value)
         if last is None or last.period < self._period:
             return False
-        return last.result == "succeeded" or not self._retries_failed
+        is_covered = last.result == "succeeded" or not self._retries_failed
+        if is_covered and last.period > _time_of(self._machine.wall_ms() + self._period_ms):
+            log_mistake(
+                f"the job is skipped, because key {key_text(self._key)} records a run for {last.period:%Y-%m-%d %H:%M} "
+                "UTC, which is in the future. If this machine's clock is right, delete that key"
+            )
+        return is_covered
 
     async def _check_clock(self, own_ms: int) -> None:
         """Refuse a clock that is far ahead, because its claim would suppress the job until that time (Z5)."""

@@ -406,7 +406,7 @@ class Router:
         """Build the error for a call that found no node to send to. `due_at` is its deadline, in the loop's time."""
         reasons = "; ".join(map(_explain, self.links))
         if due_at is not None:
-            reasons += stall_note(asyncio.get_running_loop().time() - due_at, timeout)
+            reasons += stall_note(asyncio.get_running_loop().time() - due_at)
         if self._is_connected():
             return Unavailable(f"no node was ready within {timeout:g} s: {reasons}")
         causes = {link.cause for link in self.links}

@@ -102,7 +102,7 @@ async def _repeat[ResultT](
                         raise
                     failure = error
     except TimeoutError:
-        note = stall_note(asyncio.get_running_loop().time() - due_at, seconds)
+        note = stall_note(asyncio.get_running_loop().time() - due_at)
         if failure is None and link is not None:
             failure = Unavailable(f"{link.address}: no answer to {name} within {seconds:g} s{note}")
         elif failure is None and node is not None:

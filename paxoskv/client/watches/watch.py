@@ -208,7 +208,7 @@ class Watch(AsyncGenerator[Event], AsyncOnly):
         if (reader := self._start()) is None:
             return False
         if not reader.backlog.has_first_state:
-            reason = ("" if reader.error is None else f": {reader.error}") + stall_note(now() - due_at, seconds)
+            reason = ("" if reader.error is None else f": {reader.error}") + stall_note(now() - due_at)
             raise Unavailable(f"the watch did not get its first state within {seconds:g} s{reason}") from reader.error
         return True
 

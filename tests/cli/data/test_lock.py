@@ -87,6 +87,7 @@ def test_a_command_runs_once_per_period_and_only_a_retry_repeats_a_failure(clust
     def run(code, *flags):
         return finish(cluster, name, *CENTURY, *flags, "--", "sh", "-c", f"echo ran; exit {code}")
 
+    assert finish(cluster, name, *CENTURY, "--", "no-such-program")[0] == 127
     assert [run(7), run(0)] == [(7, "ran\n", ""), (0, "", "")]
     assert (kv.last_run(name).result, kv.last_run(name).failure) == ("failed", "exit code 7")
     assert [run(0, "--retry-failed"), run(0, "--retry-failed")] == [(0, "ran\n", ""), (0, "", "")]

@@ -1,5 +1,7 @@
 """`once_per` and the conditions that programs use beside it, in the blocking client."""
 
+import math
+import sys
 import threading
 from datetime import timedelta
 
@@ -36,6 +38,18 @@ def test_an_exception_propagates_and_is_recorded_by_its_name(kv, name, error):
         kv.once_per(name, CENTURY, job)
     eventually(lambda: kv.last_run(name).failure == error.__name__)
     assert kv.once_per(name, CENTURY, print, retry_failed=True)
+
+
+def test_a_job_that_exits_with_0_has_succeeded(kv, name):
+    with pytest.raises(SystemExit):
+        kv.once_per(name, CENTURY, lambda lock: sys.exit())
+    assert kv.last_run(name).result == "succeeded"
+
+
+def test_the_loss_of_a_closed_clients_lock_is_not_blamed_on_a_stall(kv, name):
+    with paxoskv.sync.connect([each["address"] for each in kv.status()]) as own:
+        (lock := own.lock(name, 60)).acquire()
+    assert lock._lock._acquisition.timers._due_at == math.inf
 
 
 def test_an_async_job_never_counts_as_a_success(kv, name):

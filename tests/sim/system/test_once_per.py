@@ -194,7 +194,7 @@ def test_the_result_of_an_old_run_does_not_replace_a_later_record():
             assert await old.claim(lock)
         await next_period(stage.here)
         assert await kv.once_per("job", PERIOD_S, lambda lock: None)
-        await old.record_result(None)
+        await old.record_result(False)
         assert not await kv.once_per("job", PERIOD_S, lambda lock: None)
 
     run(script)
@@ -206,7 +206,7 @@ def test_a_success_that_is_recorded_during_the_next_claim_prevents_the_retry():
         old, new = PeriodicJob(kv, "job", DAY, True), PeriodicJob(kv, "job", DAY, True)
         async with kv.lock("job") as lock:
             assert await old.claim(lock)
-        new._check_clock = lambda own_ms: old.record_result(None)
+        new._check_clock = lambda own_ms: old.record_result(False)
         assert not await new.run(kv.lock("job"), lambda lock: None)
 
     run(script)
@@ -258,6 +258,31 @@ def test_a_clock_that_is_far_ahead_does_not_suppress_later_runs():
     run(script)
 
 
+@pytest.mark.parametrize("error", [None, KeyError])
+def test_an_outage_after_the_job_has_ended_does_not_replace_its_outcome(error):
+    async def script(stage, kv):
+        with contextlib.ExitStack() as stack, pytest.raises(error) if error else contextlib.nullcontext():
+
+            async def job(lock):
+                stack.enter_context(stage.cut_off())
+                if error:
+                    raise error
+
+            assert await kv.once_per("job", DAY, job, ttl=TTL_S)
+
+    run(script)
+
+
+def test_a_record_from_the_future_is_reported(caplog):
+    async def script(stage, kv):
+        assert await kv.once_per("job", 3600, lambda lock: None)
+        stage.here.wall_error_s -= DAY
+        assert not await kv.once_per("job", 3600, lambda lock: None)
+        assert "in the future" in caplog.text
+
+    run(script)
+
+
 def test_a_cancelled_job_is_recorded_as_failed_and_frees_the_lock():
     async def script(stage, kv):
         with pytest.raises(TimeoutError):
@@ -270,6 +295,8 @@ def test_a_cancelled_job_is_recorded_as_failed_and_frees_the_lock():
 
 def test_mistakes_are_refused_before_they_use_up_the_period():
     async def script(stage, kv):
+        with pytest.raises(paxoskv.BadRequest, match="generator"):
+            await kv.once_per("job", DAY, lambda lock: (yield))
         for period, job in [(0.5, print), (True, print), (float("nan"), print), (DAY, None), (DAY, lambda: None)]:
             with pytest.raises(paxoskv.BadRequest):
                 await kv.once_per("job", period, job)
