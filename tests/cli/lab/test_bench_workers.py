@@ -20,7 +20,7 @@ from paxoskv.cli import main
 @contextlib.contextmanager
 def running_workers(*options, calls=100):
     """Yield a long run and the pids of its two workers, once they have made some calls."""
-    command = [*PROGRAM, "bench", "--workers", "2", "--duration", "600", "--keys", "20", "--no-load", *options]
+    command = [*PROGRAM, "bench", "--workers", "2", "--duration", "7200", "--keys", "20", "--no-load", *options]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, "start_new_session": True}
     with threaded_nodes(1) as nodes, started([*command, "--endpoints", nodes.endpoints], **pipes) as process:
         nodes.until(lambda node: len(node.seen) >= calls)

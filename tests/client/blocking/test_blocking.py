@@ -41,9 +41,9 @@ def test_both_clients_have_the_same_public_names() -> None:
 def test_both_clients_have_the_same_signatures_apart_from_async(name: str) -> None:
     theirs = getattr(paxoskv.sync.BlockingClient, name)
     ours = getattr(paxoskv.Client, name)
-    if name == "transact":  # The type of its function differs.
+    if at := {"transact": 1, "once_per": 3}.get(name):  # The type of its function differs.
         theirs, ours = (list(inspect.signature(each).parameters.values()) for each in (theirs, ours))
-        assert (theirs[1].name, theirs[2:]) == (ours[1].name, ours[2:])
+        assert (theirs[:at], theirs[at].name, theirs[at + 1 :]) == (ours[:at], ours[at].name, ours[at + 1 :])
         return
     assert inspect.signature(theirs).parameters == inspect.signature(ours).parameters
     if name in ("scan", "watch", "lock", "semaphore", "election", "lease", "atomic", "view"):
