@@ -57,7 +57,7 @@ ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
 	record-times has-release-tools \
-	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel client-wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes test-libraries soak clean
+	spec spec-if-changed fuzz sim verify agreement bench lint-js compare can-compile wheel client-wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine test-kubernetes test-libraries test-applications soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -75,6 +75,7 @@ help:
 	@echo "make test-machine  follow the systemd guide and cut the power on an emulated machine; needs root and qemu"
 	@echo "make test-kubernetes  build the image, and follow the Kubernetes and Compose guides; needs root and buildah"
 	@echo "make test-libraries  run the Redis libraries in the manual's table through a gateway; needs Node.js, PHP and Ruby"
+	@echo "make test-applications  run the manual's examples in Celery, APScheduler and Patroni; needs Redis and PostgreSQL"
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
@@ -190,6 +191,10 @@ test-kubernetes: bytecode
 # The first run installs the Node.js and Python libraries into .build/libraries.
 test-libraries: bytecode
 	$(BIN)/python -m pytest $(or $(TESTS),tests/libraries)
+
+# The first run installs the three programs into .build/applications.
+test-applications: bytecode
+	$(BIN)/python -m pytest $(or $(TESTS),tests/applications)
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
@@ -324,4 +329,4 @@ clean:
 	@for each in $(wildcard $(VENV) $(COMPILED_VENV)); do \
 		if $(call IS_OWN,$$each); then rm -rf $$each; else echo "keeping $$each, which may be your own; to remove it: rm -r $$each"; fi; \
 	done
-	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/unoptimised .build/spec $(FUZZ_VENV) build dist site *.egg-info
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/libraries .build/applications .build/unoptimised .build/spec $(FUZZ_VENV) build dist site *.egg-info

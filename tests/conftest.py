@@ -16,7 +16,7 @@ pytest_plugins = [
     for name in ("cpu_time", "failed_seed", "fork_server", "logins", "shared", "steady_clock", "tiers", "scheduling")
 ]
 # These need root or large installations, so they run only when they are named, as by `make test-hosts`.
-collect_ignore = ["hosts", "kubernetes", "libraries", "machine"]
+collect_ignore = ["applications", "hosts", "kubernetes", "libraries", "machine"]
 
 # The same examples in every run, and no deadline that a busy machine could miss.
 hypothesis.settings.register_profile(

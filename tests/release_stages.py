@@ -28,8 +28,8 @@ _FOLDERS += ("tests/frontends/",)
 _FOLDERS += ("tests/compat/", "tests/tools/", "tests/docs/", "tests/comparison/", "tests/deploy/", _TOP_LEVEL, "tests/")
 # No stage runs these.
 _NEED_ROOT = ("tests/hosts/", "tests/kubernetes/", "tests/machine/")
-# Only the stage test-libraries runs these.
-_LIBRARIES = "tests/libraries/"
+# Only the stages test-libraries and test-applications run these.
+_LIBRARIES, _APPLICATIONS = "tests/libraries/", "tests/applications/"
 _JAVASCRIPT = ("paxoskv/server/monitoring/static/", "tests/eslint/", "tests/node_clients/", "tests/libraries/node/")
 _COMPILED_TESTS = ("tests/compiled/", "tests/server/", "tests/storage/", "tests/wire/", "tests/core/cluster/")
 _COMPILED_TESTS += ("tests/frontends/", "tests/tools/local/", "tests/cli/data/")
@@ -107,11 +107,12 @@ def list_stages(files):
         make("test-docs", files),  # The site has a page for every file that the manual links to.
         make("test-lowest", under(*_PACKAGE, "tests/lowest_versions.py")),
         make("test-libraries", inputs_of(under(_LIBRARIES))),
+        make("test-applications", inputs_of(under(_APPLICATIONS))),
         make("spec", [name for name in under("spec/", "Makefile") if name != "spec/checked.sha256"]),
     ]
     for index, folder in enumerate(_FOLDERS):
         others = tuple(each for each in _FOLDERS[:index] if each.startswith(folder))
-        own = [name for name in under(folder) if not name.startswith((*others, *_NEED_ROOT, _LIBRARIES))]
+        own = [name for name in under(folder) if not name.startswith((*others, *_NEED_ROOT, _LIBRARIES, _APPLICATIONS))]
         # The empty marker expression selects every tier.
         paths = own if folder == _TOP_LEVEL else [folder, *[f"--ignore-glob='{each}*'" for each in others]]
         command = ["make", "--no-print-directory", "test-long", f"TESTS=-m '' {' '.join(paths)}"]

@@ -78,6 +78,7 @@ NOT_A_RECIPE = [
     ("docs/tutorial.md", r"SIGSTOP", "injects its own fault"),
     ("docs/guides/any-language.md", r"paxoskv cluster|\$ redis-cli", "starts a gateway, and shows how to connect"),
     ("docs/guides/any-language.md", r"SIGSTOP", "injects its own faults"),
+    ("docs/guides/applications.md", r"paxoskv", "starts the examples; tests/applications kills and freezes nodes"),
     ("docs/guides/coordinate.md", r"#last", "an operator's command"),
     ("docs/guides/from-etcd.md", r"etcd\.json", "an operator's commands"),
     ("docs/guides/handle-failures.md", r"paxoskv demo", "injects its own faults"),

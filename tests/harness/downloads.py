@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import shutil
 import subprocess
+import sys
 
 
 def check(*command, codes=(0,), **options):
@@ -26,3 +27,14 @@ def cached(cache, name, inputs, fill):
             fill(partial)
             partial.rename(entry)
     return entry
+
+
+def cached_environment(cache, requirements):
+    """Return a virtual environment with exactly the packages that the file `requirements` pins."""
+
+    def install(folder):
+        check(sys.executable, "-m", "venv", folder)
+        pip = [folder / "bin" / "python", "-m", "pip"]
+        check(*pip, "install", "--no-deps", "--no-compile", "--requirement", requirements)
+
+    return cached(cache, "python", (sys.version, requirements.read_text()), install)

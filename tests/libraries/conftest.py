@@ -5,11 +5,10 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 
 import pytest
 import redis
-from harness.downloads import cached, check
+from harness.downloads import cached, cached_environment, check
 from harness.manual import REPOSITORY
 from harness.redis_server import start_script_worker
 from harness.waiting import eventually
@@ -59,11 +58,6 @@ def install_node_packages(folder):
     check("npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts", cwd=folder)
 
 
-def install_python_packages(folder):
-    check(sys.executable, "-m", "venv", folder)
-    check(folder / "bin" / "python", "-m", "pip", "install", "--no-deps", "--no-compile", "--requirement", REQUIREMENTS)
-
-
 def prepare_node_packages():
     """Return the folder that has the Node.js libraries."""
     return cached(CACHE, "node", NPM_LOCK.read_text(), install_node_packages)
@@ -89,8 +83,7 @@ def run_scenario(tmp_path_factory):
                 (folder / name).symlink_to(installed / name)
             return ["node", shutil.copy(program, folder)]
         if language == "Python":
-            installed = cached(CACHE, "python", (sys.version, REQUIREMENTS.read_text()), install_python_packages)
-            return [installed / "bin" / "python", program]
+            return [cached_environment(CACHE, REQUIREMENTS) / "bin" / "python", program]
         return [{"PHP": "php", "Ruby": "ruby"}[language], program]
 
     def run(scenario, port):

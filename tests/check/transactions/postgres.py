@@ -19,7 +19,7 @@ _WRITE = "INSERT INTO data (key, value) VALUES (%s, %s) ON CONFLICT (key) DO UPD
 _ADD = "UPDATE data SET value = value + %s WHERE key = %s"
 
 
-def _find_programs():
+def find_programs():
     """Return the folder of the server's programs. Debian keeps it off the PATH."""
     for initdb in (shutil.which("initdb"), *sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), reverse=True)):
         if initdb:
@@ -31,7 +31,7 @@ def _find_programs():
 @contextlib.contextmanager
 def temporary_cluster():
     """Run a server that listens only on a Unix socket in its own folder, and yield the connection string."""
-    programs = _find_programs()
+    programs = find_programs()
     # PostgreSQL refuses to run as root, and other users cannot enter pytest's temporary folders.
     user = "postgres" if os.geteuid() == 0 else None
     with tempfile.TemporaryDirectory(prefix="postgres-") as folder:
