@@ -135,7 +135,7 @@ def test_a_hung_leader_is_replaced_and_no_acknowledged_row_is_lost(nodes, progra
         eventually(lambda: standby.query("SELECT pg_is_in_recovery()") == [False], interval_s=0.2)
         eventually(lambda: not writer.is_alive())
         assert set(acknowledged) <= set(standby.query("SELECT number FROM orders"))
-        assert read_roles()["Leader"] is standby
+        eventually(lambda: read_roles().get("Leader") is standby)
 
 
 @pytest.mark.usefixtures("installed_store")
