@@ -43,6 +43,15 @@ def test_each_job_runs_once_in_the_scheduler_that_holds_the_lock(nodes, programs
     assert sorted(read_runs(programs, "")) == sorted(expected)
 
 
+def test_a_scheduler_that_loses_its_lock_ends_and_cannot_change_a_job(nodes, programs):
+    programs.run("python", "jobs.py", "check_fencing")
+    scheduler = programs.start("scheduler", "python", "-c", example("docs/guides/applications.md", "PaxosKVJobStore"))
+    with nodes.connect_sync() as kv:
+        eventually(lambda: kv.delete("apscheduler/lock"))
+    eventually(lambda: scheduler.poll() is not None)
+    assert "LockLost" in programs.read_lines("scheduler.log")[-1]
+
+
 def test_the_store_keeps_the_contract_of_a_job_store(nodes, programs):
     nodes.kill(1)
     nodes.pause(2)

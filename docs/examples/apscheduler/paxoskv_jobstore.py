@@ -9,12 +9,15 @@ store does: run one at a time, under a lock.
 import logging
 import math
 import pickle
+import threading
 from datetime import datetime
 
 from apscheduler.job import Job
 from apscheduler.jobstores.base import BaseJobStore, ConflictingIdError, JobLookupError
+from apscheduler.schedulers.base import BaseScheduler
 
-import paxoskv.sync
+import paxoskv
+from paxoskv.sync import BlockingClient, BlockingLock, BlockingViewTransaction
 
 log = logging.getLogger(__name__)
 
@@ -23,11 +26,17 @@ TIMEOUT = 3600
 
 
 class PaxosKVJobStore(BaseJobStore):
-    """The caller closes `kv`. Each wake-up of the scheduler reads all jobs."""
+    """Once `lock` is lost, no job is due, none can be changed, and the scheduler's loop ends with `LockLost`."""
 
-    def __init__(self, kv: paxoskv.sync.BlockingClient, prefix: str = "apscheduler/jobs/") -> None:
+    def __init__(self, kv: BlockingClient, lock: BlockingLock | None = None, prefix: str = "apscheduler/jobs/") -> None:
         super().__init__()
         self._jobs = kv.view(prefix)
+        self._lock = lock
+
+    def start(self, scheduler: BaseScheduler, alias: str) -> None:
+        super().start(scheduler, alias)
+        if lock := self._lock:
+            threading.Thread(target=lambda: lock.wait_lost() and scheduler.wakeup(), daemon=True).start()
 
     def lookup_job(self, job_id: str) -> Job | None:
         value = self._jobs.get(job_id, timeout=TIMEOUT).value
@@ -45,11 +54,15 @@ class PaxosKVJobStore(BaseJobStore):
         return sorted(jobs, key=lambda job: job.next_run_time.timestamp() if job.next_run_time else math.inf)
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
-        # Two datetimes of one zone compare by their wall time, which repeats when daylight saving time ends.
         jobs = self.get_all_jobs()
+        if self._lock and not self._lock.held:
+            return []
+        # Two datetimes of one zone compare by their wall time, which repeats when daylight saving time ends.
         return [job for job in jobs if job.next_run_time and job.next_run_time.timestamp() <= now.timestamp()]
 
     def get_next_run_time(self) -> datetime | None:
+        if self._lock and self._lock.loss:
+            raise self._lock.loss
         return next((job.next_run_time for job in self.get_all_jobs()), None)
 
     def add_job(self, job: Job) -> None:
@@ -59,19 +72,24 @@ class PaxosKVJobStore(BaseJobStore):
             raise ConflictingIdError(job.id) from None
 
     def update_job(self, job: Job) -> None:
-        def replace(stored: bytes | None) -> bytes:
-            if stored is None:  # A plain put would bring back a job that has been removed.
-                raise JobLookupError(job.id)
-            return pickle.dumps(job.__getstate__())
-
-        self._jobs.update(job.id, replace, timeout=TIMEOUT)
+        self._change(job.id, pickle.dumps(job.__getstate__()))
 
     def remove_job(self, job_id: str) -> None:
-        if not self._jobs.delete(job_id, timeout=TIMEOUT):
-            raise JobLookupError(job_id)
+        self._change(job_id, None)
 
     def remove_all_jobs(self) -> None:
         self._jobs.delete_prefix("", all_keys=True, timeout=TIMEOUT)
+
+    def _change(self, job_id: str, value: bytes | None) -> None:
+        def change(tx: BlockingViewTransaction[bytes]) -> None:
+            if tx.get(job_id) is None:  # A plain put would bring back a job that has been removed.
+                raise JobLookupError(job_id)
+            if value is None:
+                tx.delete(job_id)
+            else:
+                tx.put(job_id, value)
+
+        self._jobs.transact(change, lock=self._lock, timeout=TIMEOUT)
 
     def _restore(self, value: bytes) -> Job:
         job = Job.__new__(Job)

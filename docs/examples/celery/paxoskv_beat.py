@@ -30,6 +30,10 @@ class PaxosKVScheduler(Scheduler):
     def kv(self) -> paxoskv.sync.BlockingClient:
         return paxoskv.sync.connect(timeout=TIMEOUT, wait=False)
 
+    def setup_schedule(self) -> None:
+        super().setup_schedule()
+        self.install_default_entries(self.schedule)  # The base class removes these again, such as the result clean-up.
+
     def tick(self, *args: Any, **kwargs: Any) -> float:
         """Send the tasks that are due, and return the seconds until the next check."""
         delays: list[float] = [self.max_interval]
@@ -48,13 +52,14 @@ class PaxosKVScheduler(Scheduler):
         if value is None:
             self.claim(key, version, entry)  # As in Celery's own scheduler, a new entry counts from now.
             return 0
-        entry.last_run_at = datetime.fromisoformat(value.decode())
+        entry.last_run_at = datetime.fromisoformat(value.decode()).astimezone(self.app.timezone)
         is_due, delay = entry.is_due()
         if not is_due:
             return float(delay)
-        producer = self.producer  # The first use connects, so a host that cannot reach the broker claims nothing.
-        if self.claim(key, version, entry):
-            self.apply_entry(entry, producer=producer)
+        with self.app.connection_for_write() as connection:
+            connection.connect()  # A host that cannot reach the broker must leave the run to the others.
+            if self.claim(key, version, entry):
+                self.apply_entry(entry, producer=self.Producer(connection, auto_declare=False))
         return 0
 
     def claim(self, key: str, version: int, entry: ScheduleEntry) -> bool:

@@ -13,7 +13,7 @@ from paxoskv.client.fence import Fence
 from paxoskv.client.locks.callers import Attempt, current_caller
 from paxoskv.client.locks.election import Election, Terms, published
 from paxoskv.client.locks.lock import Lock, Semaphore
-from paxoskv.client.locks.once import PeriodicJob
+from paxoskv.client.locks.once import PeriodicJob, check_outcome
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, PaxosKVError
 
 ASYNC_JOB: Final = "the blocking client cannot run an async job; give a plain function, or use paxoskv.connect()"
@@ -140,7 +140,7 @@ def run_once(periodic: PeriodicJob, lock: BlockingLock, job: Callable[[BlockingL
         try:
             if not lock.held:
                 raise lock._lock.lost_error()
-            if inspect.iscoroutine(outcome := job(lock)):
+            if inspect.iscoroutine(outcome := check_outcome(job(lock))):
                 outcome.close()
                 raise BadRequest(ASYNC_JOB)
         except BaseException as error:

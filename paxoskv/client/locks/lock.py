@@ -229,7 +229,7 @@ class Lock(AsyncOnly):
         if acquisition.obstacle is None and acquisition.has_seen_holder:
             return LockTimeout, f"{self._shown} is still taken after {timeout:g} s"
         if acquisition.obstacle is None and acquisition.was_behind:
-            return LockTimeout, f"{failed}: other waiters were ahead"
+            return LockTimeout, f"{failed}: a new holder or other waiters were ahead"
         return LockUnavailable, f"{failed}: {acquisition.obstacle or 'no answer came from a majority of its replicas'}"
 
     def _describe_holder(self) -> str:

@@ -39,6 +39,7 @@ from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError,
 from paxoskv.core.units import TTL_S_MAX
 from paxoskv.wire.net.machine import current_machine
 
+_GENERATOR: Final = "a job cannot be a generator, because calling that runs nothing"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 # A client knows the nodes' time only to within a round trip, so a shorter period could refuse a correct clock.
 PERIOD_S_MIN: Final = 1
@@ -91,13 +92,20 @@ def decode_run(key: bytes, value: bytes | None) -> JobRun | None:
 def check_job(job: Callable[[Any], object]) -> None:
     """Refuse a job that cannot be called with a lock, before that uses up a period."""
     if inspect.isgeneratorfunction(job) or inspect.isasyncgenfunction(job):
-        raise BadRequest("a job cannot be a generator, because calling that runs nothing")
+        raise BadRequest(_GENERATOR)
     try:
-        inspect.signature(job).bind(None)
+        inspect.signature(job, follow_wrapped=False).bind(None)
     except TypeError as error:
         raise BadRequest(f"a job is a function that takes the lock as its only argument: {error}") from None
     except ValueError:
         pass  # Some built-in functions have no signature.
+
+
+def check_outcome(outcome: object) -> object:
+    """Return what a job has returned, unless that shows that its work has not begun."""
+    if inspect.isgenerator(outcome) or inspect.isasyncgen(outcome):
+        raise BadRequest(_GENERATOR)
+    return outcome
 
 
 class PeriodicJob:
@@ -137,7 +145,7 @@ class PeriodicJob:
                 try:
                     if not lock.held:
                         raise lock.lost_error()  # This process was paused after its claim.
-                    if isinstance(outcome := job(lock), Awaitable):
+                    if isinstance(outcome := check_outcome(job(lock)), Awaitable):
                         await outcome
                 except GeneratorExit:
                     raise
@@ -188,10 +196,11 @@ class PeriodicJob:
     def record_result(self, is_held: bool, error: BaseException | None = None) -> Coroutine[Any, Any, None]:
         """Add the job's outcome to the claim. If that fails, only log it: the caller must get the job's outcome."""
         assert self.last is not None
-        is_interrupted = error is not None and not isinstance(error, Exception | SystemExit)
+        is_interrupted = error is not None and not isinstance(error, Exception)
         self._has_ended_holding, self._error = is_held and not is_interrupted, error
-        if error is not None and not (isinstance(error, SystemExit) and error.code in (None, 0)):
-            self.failure = type(error).__name__  # The message may have secrets.
+        if error is not None:  # Even an exit with code 0 may come from a signal handler, in the middle of the job.
+            is_lost = not is_held and isinstance(error, asyncio.CancelledError)
+            self.failure = (LockLost if is_lost else type(error)).__name__  # The message may have secrets.
         result: Literal["succeeded", "failed"] = "succeeded" if self.failure is None else "failed"
         ended_at = _time_of(self._machine.wall_ms())
         run = dataclasses.replace(self.last, result=result, ended_at=ended_at, failure=self.failure)

@@ -64,6 +64,18 @@ def check_store(scheduler, store):
     assert store.get_next_run_time() is None
 
 
+def check_fencing(scheduler, store):
+    job = scheduler.add_job("jobs:record", "interval", ["fenced"], id="fenced", hours=1)
+    (lock := kv.lock("deposed")).acquire()
+    deposed = PaxosKVJobStore(kv, lock)
+    deposed.update_job(job)
+    kv.delete("deposed")
+    assert raises(paxoskv.LockNotHeld, deposed.update_job, job)
+    assert raises(paxoskv.LockNotHeld, deposed.remove_job, "fenced")
+    lock.wait_lost()
+    assert deposed.get_due_jobs(job.next_run_time) == []
+
+
 def run_without_a_lock(scheduler, store):
     scheduler.resume()
     threading.Event().wait()

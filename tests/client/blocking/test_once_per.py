@@ -1,5 +1,6 @@
 """`once_per` and the conditions that programs use beside it, in the blocking client."""
 
+import functools
 import math
 import sys
 import threading
@@ -40,10 +41,15 @@ def test_an_exception_propagates_and_is_recorded_by_its_name(kv, name, error):
     assert kv.once_per(name, CENTURY, print, retry_failed=True)
 
 
-def test_a_job_that_exits_with_0_has_succeeded(kv, name):
-    with pytest.raises(SystemExit):
-        kv.once_per(name, CENTURY, lambda lock: sys.exit())
-    assert kv.last_run(name).result == "succeeded"
+def test_a_job_that_a_signal_handler_ends_or_that_never_begins_has_failed(kv, name):
+    for job, error in [(lambda lock: sys.exit(), SystemExit), (lambda lock: (_ for _ in "a"), paxoskv.BadRequest)]:
+        with pytest.raises(error):
+            kv.once_per(name, CENTURY, job, retry_failed=True)
+        eventually(lambda error=error: kv.last_run(name).failure == error.__name__)
+
+
+def test_a_decorator_may_supply_further_arguments(kv, name):
+    assert kv.once_per(name, CENTURY, functools.wraps(lambda lock, session: None)(lambda lock: None))
 
 
 def test_the_loss_of_a_closed_clients_lock_is_not_blamed_on_a_stall(kv, name):

@@ -293,6 +293,19 @@ def test_a_cancelled_job_is_recorded_as_failed_and_frees_the_lock():
     run(script)
 
 
+def test_a_job_that_loses_its_lock_is_cancelled_and_recorded_as_such():
+    async def script(stage, kv):
+        async def job(lock):
+            await kv.delete("job")
+            await asyncio.sleep(DAY)
+
+        with pytest.raises(paxoskv.LockLost):
+            await kv.once_per("job", DAY, job)
+        assert (await kv.last_run("job")).failure == "LockLost"
+
+    run(script)
+
+
 def test_mistakes_are_refused_before_they_use_up_the_period():
     async def script(stage, kv):
         with pytest.raises(paxoskv.BadRequest, match="generator"):
