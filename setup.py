@@ -47,9 +47,9 @@ COMPILED = [
     "transactions",
     "wire/checksums.py",
     "wire/framing.py",
-    "wire/net/client_socket.py",
-    "wire/net/output_backlog.py",
-    "wire/net/pauses.py",
+    "runtime/client_socket.py",
+    "runtime/output_backlog.py",
+    "runtime/pauses.py",
     "wire/paxos.py",
     "wire/tagged.py",
 ]

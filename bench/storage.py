@@ -24,9 +24,9 @@ from bench.measuring import BATCHES, Figures
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
+from paxoskv.runtime import loops
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import paxos
-from paxoskv.wire.net import loops
 
 VALUE_BYTES: Final = 64
 EXTENT_BYTES: Final = 32 << 20

@@ -25,6 +25,7 @@ import click
 import paxoskv
 from bench.clusters import MODES, running
 from bench.measuring import Figures, command, show
+from paxoskv.runtime import loops
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.survey import view_of
 from paxoskv.tools.compare import processes
@@ -32,7 +33,6 @@ from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Mode
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.tools.local.secure import SecureSetup
-from paxoskv.wire.net import loops
 
 _LOCK: Final = b"storm"
 _WAITERS_PER_CLIENT: Final = 100

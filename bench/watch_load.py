@@ -15,7 +15,7 @@ import click
 
 import paxoskv
 from bench.measuring import tune_collector
-from paxoskv.wire.net import loops
+from paxoskv.runtime import loops
 
 _LOOK_S: Final = 0.005
 

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from comparison import disks
 from comparison.network import Host, Network, find_missing_requirement
 from comparison.systems.etcd import Etcd
+from paxoskv.runtime.child import Child
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load, LoadFailed, Measurement
 from paxoskv.tools.compare.modes import Mode
@@ -25,7 +26,6 @@ from paxoskv.tools.compare.scenarios.failure import PREFERRED_NODE, RESOLUTION_M
 from paxoskv.tools.compare.scenarios.throttled import throttle
 from paxoskv.tools.compare.system import Layout, System
 from paxoskv.tools.compare.tables import Column, Table
-from paxoskv.tools.local.child import Child
 
 LOAD: Final = Load(16, keys=1000, rate=500, driver="client", timeline=True, warmup_s=1.0)
 _BEFORE_S: Final = 0.3

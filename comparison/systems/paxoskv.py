@@ -8,12 +8,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from comparison.install import REPOSITORY, go_driver, go_load_command
+from paxoskv.runtime.child import Child
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft, Spread
 from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout
-from paxoskv.tools.local.child import Child
 from paxoskv.tools.local.launcher import free_ports
 
 _GATEWAY_READY_S_MAX: Final = 60.0

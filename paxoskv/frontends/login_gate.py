@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.frontends.access import Session
-from paxoskv.wire.net.client_socket import ClientSocket
+from paxoskv.runtime.client_socket import ClientSocket
 
 LOGIN_S_MAX: Final = 30.0
 INPUT_BYTES_MAX: Final = 64 * 1024

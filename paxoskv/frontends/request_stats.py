@@ -8,7 +8,7 @@ from typing import Final
 from paxoskv.core.operations import GET, KIND_NAMES, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.frontends.histogram import Histogram
+from paxoskv.runtime.histogram import Histogram
 
 _ALWAYS_EXPORTED: Final = (KIND_NAMES[GET], KIND_NAMES[PUT])
 

@@ -6,10 +6,10 @@ from typing import Any, Final, Protocol
 from paxoskv.frontends.redis.cursors import Cursors
 from paxoskv.frontends.refusals import error_of
 from paxoskv.frontends.request_stats import RequestStats
+from paxoskv.runtime.output_backlog import OutputBudget
+from paxoskv.runtime.partial_requests import PartialRequests
+from paxoskv.runtime.pauses import Pauses
 from paxoskv.wire.net.machine import current_machine
-from paxoskv.wire.net.output_backlog import OutputBudget
-from paxoskv.wire.net.partial_requests import PartialRequests
-from paxoskv.wire.net.pauses import Pauses
 
 _REFUSAL_LOG_INTERVAL_S: Final = 10.0
 _UNSUPPORTED_MAX: Final = 100

@@ -18,7 +18,7 @@ from paxoskv.client.requests import rpc
 from paxoskv.core import errors, features
 from paxoskv.core.limits import KEY_BYTES_CEILING, VALUE_BYTES_CEILING
 from paxoskv.frontends.access import AccessControl, Session
-from paxoskv.server.monitoring.logs import Log
+from paxoskv.runtime.logs import Log
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.users import OWN_RIGHTS, ListedRights
 
@@ -76,7 +76,7 @@ class _SharedSession(Session):
 class ClusterView:
     """Follows the cluster through the gateway's client, while its two `follow_` methods run.
 
-    It implements `frontends.host.Clock`. Its error cannot shorten a TTL, because each is sent as a lifetime (G3).
+    It implements `frontends.backend.Clock`. Its error cannot shorten a TTL, because each is sent as a lifetime (G3).
     """
 
     def __init__(self, client: Client, has_login: bool, log: Log) -> None:

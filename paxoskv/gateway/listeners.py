@@ -20,7 +20,7 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.wire.net.ready_order import DatedFactory, ReadyOrder
+from paxoskv.runtime.ready_order import DatedFactory, ReadyOrder
 
 Place = Address | Path
 """A TCP address, or the path of a Unix socket."""

@@ -8,11 +8,12 @@ from prometheus_client.registry import Collector
 
 from paxoskv.client.nodes.routing import Router
 from paxoskv.frontends.connections import Connections
+from paxoskv.frontends.request_metrics import request_metrics
 from paxoskv.frontends.request_stats import RequestStats
+from paxoskv.gateway.backend import GatewayHost
 from paxoskv.gateway.cluster import ClusterView
-from paxoskv.gateway.host import GatewayHost
-from paxoskv.server.monitoring.families import CONTENT_TYPE, labelled, render, request_metrics, scalar
-from paxoskv.server.monitoring.port import MonitoringServer, serve_body, serve_constant, serve_probe
+from paxoskv.runtime.families import CONTENT_TYPE, labelled, render, scalar
+from paxoskv.runtime.monitoring_port import MonitoringServer, serve_body, serve_constant, serve_probe
 
 
 class GatewayMonitor(Collector):

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from paxoskv.client.client import Client
 from paxoskv.gateway.service import Gateway, Settings
-from paxoskv.server.lifecycle.signals import shutdown_signals
-from paxoskv.server.monitoring.logs import Log, NodeLog
-from paxoskv.wire.net import systemd
+from paxoskv.runtime import systemd
+from paxoskv.runtime.logs import Log, NodeLog
+from paxoskv.runtime.signals import shutdown_signals
 
 _YOUNG_OBJECTS: Final = 50_000
 """Objects between collections. Python's 700 would scan the operations in flight several times each."""

@@ -21,7 +21,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, after
 from paxoskv.core.stamps import StampedGet
 from paxoskv.frontends.refusals import refusal
-from paxoskv.server.monitoring.logs import Log
+from paxoskv.runtime.logs import Log
 from paxoskv.transactions.results import KEY_BUSY
 from paxoskv.wire import client as wire
 from paxoskv.wire.net.machine import current_machine

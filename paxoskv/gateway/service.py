@@ -16,14 +16,14 @@ from paxoskv.frontends.connections import Connections
 from paxoskv.frontends.redis.atomic.process import Worker
 from paxoskv.frontends.redis.connection import RedisConnection
 from paxoskv.frontends.redis.session import Sessions
+from paxoskv.gateway.backend import GatewayHost
 from paxoskv.gateway.cluster import ClusterView
-from paxoskv.gateway.host import GatewayHost
 from paxoskv.gateway.listeners import OWNER_ONLY, Place, UnixListener
 from paxoskv.gateway.waits import GatewayServices
-from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
-from paxoskv.server.monitoring.logs import Log
+from paxoskv.runtime.listening import SMALL_BURST, Port
+from paxoskv.runtime.logs import Log
+from paxoskv.runtime.ready_order import ReadyOrder
 from paxoskv.wire.client import TOO_MANY
-from paxoskv.wire.net.ready_order import ReadyOrder
 from paxoskv.wire.net.sockets import keep_alive
 
 if TYPE_CHECKING:

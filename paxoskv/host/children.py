@@ -13,7 +13,7 @@ import socket
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from paxoskv.wire.net import systemd
+from paxoskv.runtime import systemd
 
 _READ_BYTES: Final = 1 << 16
 

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.runtime.systemd import STATE_DIRECTORY
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import file_entry, node_files
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.paths import expand_path
-from paxoskv.tools.drop_in import STATE_DIRECTORY
 
 DATA: Final = "PAXOSKV_DATA"
 

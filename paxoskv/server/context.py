@@ -6,15 +6,15 @@ from typing import Any, Final, NoReturn
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.lost_votes import LostVotes
+from paxoskv.runtime.logs import Log
+from paxoskv.runtime.pauses import Pauses
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.lifecycle.exits import Exit
 from paxoskv.server.membership.client_addresses import ClientAddresses
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.peers.clocks import Clocks
 from paxoskv.wire import peer
 from paxoskv.wire.net.machine import current_machine
-from paxoskv.wire.net.pauses import Pauses
 from paxoskv.wire.security.node_certificate import PeerIdentity, Role
 from paxoskv.wire.vitals import Vitals
 

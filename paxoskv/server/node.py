@@ -18,6 +18,7 @@ from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.runtime.logs import Log
 from paxoskv.server.admin.backup_calls import BackupCalls
 from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.admin.restore_calls import RestoreCalls
@@ -37,7 +38,6 @@ from paxoskv.server.lifecycle.recovery import replay_journal
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.members import Members
 from paxoskv.server.membership.reconciler import Reconciler
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.monitor import Monitor
 from paxoskv.server.peers.link import PeerLink
 from paxoskv.server.peers.peers import Peers

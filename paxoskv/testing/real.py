@@ -17,10 +17,10 @@ from paxoskv.client.blocking.client import connect as connect_blocking
 from paxoskv.client.client import Client, connect
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
+from paxoskv.runtime.child import Child
 from paxoskv.testing.cluster import Cluster, as_default, check_settings
 from paxoskv.testing.gateway import Gateway
 from paxoskv.tools.local import launcher, proxy
-from paxoskv.tools.local.child import Child
 from paxoskv.tools.local.gateway import LocalGateway
 from paxoskv.wire import users
 

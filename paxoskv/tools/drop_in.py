@@ -4,8 +4,8 @@ import re
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
-STATE_DIRECTORY: Final = "/var/lib/paxoskv"
-"""The only directory in which the units let a node write."""
+from paxoskv.runtime.systemd import STATE_DIRECTORY
+
 BASE_PORT: Final = 7400
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 

@@ -9,7 +9,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.frontends.redis import connection, script_cache
 from paxoskv.frontends.redis.atomic import executor, worker
 from paxoskv.frontends.redis.commands import transactions
-from paxoskv.wire.net import partial_requests
+from paxoskv.runtime import partial_requests
 
 MIB = 1024 * 1024
 BUDGETS = {

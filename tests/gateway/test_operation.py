@@ -13,8 +13,8 @@ from harness.monitoring import fetch
 from harness.redis_server import start_script_worker
 from harness.waiting import TIMEOUT_S, eventually
 
+from paxoskv.runtime import resources
 from paxoskv.server import config
-from paxoskv.server.lifecycle import resources
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 pytestmark = pytest.mark.cluster(private=True, nodes=1)
@@ -96,7 +96,7 @@ def test_a_gateway_that_has_served_both_apis_has_imported_no_engine_or_storage(e
     assert early.client.pipeline().set("p", 1).incr("q").delete("p", "q").execute() == [True, 1, 2]
     assert early.api("POST txn", early.api("POST lock/l").json["release"]).status == 200
     modules = set(re.findall(r"(?m)^import time:.*\| +([\w.]+)$", early.gateway.log))
-    assert {"paxoskv.gateway.host", "paxoskv.frontends.http.routes"} <= modules
+    assert {"paxoskv.gateway.backend", "paxoskv.frontends.http.routes"} <= modules
     assert not {each for each in modules if re.match(r"(paxoskv\.(paxos|raft|storage|server\.node)|sqlite3)\b", each)}
 
 

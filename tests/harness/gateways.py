@@ -10,7 +10,7 @@ import paxoskv
 from harness.monitoring import fetch
 from harness.waiting import TIMEOUT_S
 from paxoskv.core.address import Address
-from paxoskv.tools.local.child import Child
+from paxoskv.runtime.child import Child
 from paxoskv.tools.local.gateway import LocalGateway
 from paxoskv.tools.local.launcher import LocalCluster, free_ports
 

@@ -10,10 +10,10 @@ import msgspec
 from harness.waiting import eventually
 from paxoskv.core import errors
 from paxoskv.core.cluster.membership import Identity
+from paxoskv.runtime.logs import NodeLog
 from paxoskv.server import config
 from paxoskv.server.membership.cluster_state import enable_founding_features
 from paxoskv.server.modes import MODES
-from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire

@@ -21,11 +21,11 @@ from paxoskv.frontends.redis.connection import RedisConnection
 from paxoskv.frontends.redis.cursors import Cursors
 from paxoskv.frontends.redis.session import Sessions
 from paxoskv.frontends.resources import Resources
+from paxoskv.runtime.output_backlog import OutputBudget
+from paxoskv.runtime.pauses import Pauses
 from paxoskv.transactions import program
 from paxoskv.transactions.checks import find_failure
 from paxoskv.transactions.transaction import FoundKey, Transaction
-from paxoskv.wire.net.output_backlog import OutputBudget
-from paxoskv.wire.net.pauses import Pauses
 
 Judge = Callable[[Operation], Result | None]
 

@@ -11,9 +11,9 @@ from host.test_plan import edited, file_with, store_node
 from paxoskv.host import supervisor
 from paxoskv.host.directories import Host
 from paxoskv.host.supervisor import RESTART_S_MIN, SILENCE_S_MAX, STARTING_SILENCE_S_MAX, Supervisor
+from paxoskv.runtime import systemd
+from paxoskv.runtime.logs import Log, format_fields
 from paxoskv.server.lifecycle.exits import EXIT_WITHDRAWN
-from paxoskv.server.monitoring.logs import Log, format_fields
-from paxoskv.wire.net import systemd
 
 READY = {"READY": "1", "STATUS": "started"}
 REFUSED = {systemd.REFUSED: "1"}

@@ -12,13 +12,13 @@ import paxoskv
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos.records import Record
+from paxoskv.runtime.collector import Collector
+from paxoskv.runtime.logs import NodeLog
 from paxoskv.server import config
 from paxoskv.server.modes import MODES
-from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import free_base_port
-from paxoskv.wire.net.collector import Collector
 
 
 class Cycle:

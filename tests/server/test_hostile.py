@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 import paxoskv
 from paxoskv.core import errors, operations
+from paxoskv.runtime import partial_requests
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire import client, framing, peer
-from paxoskv.wire.net import partial_requests
 
 
 def _frame(body: bytes) -> bytes:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from paxoskv.server.monitoring.logs import LEVELS, NodeLog
+from paxoskv.runtime.logs import LEVELS, NodeLog
 
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 

@@ -24,14 +24,16 @@ from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Fetched, Proposals, Registers
+from paxoskv.runtime import listening
+from paxoskv.runtime.logs import NodeLog
+from paxoskv.runtime.output_backlog import OutputBacklog, OutputBudget
 from paxoskv.server import config
 from paxoskv.server.checkpointer import slice_limits
 from paxoskv.server.clients import connection as client_connection
 from paxoskv.server.clients.connection import ClientConnection
-from paxoskv.server.lifecycle import listening
+from paxoskv.server.lifecycle.run import is_loopback_only
 from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring import monitor
-from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.monitoring.monitor import HANGS
 from paxoskv.server.node import Node
 from paxoskv.server.peers import outgoing as peer_outgoing
@@ -42,7 +44,6 @@ from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire import peer as peer_wire
 from paxoskv.wire.checksums import add_checksum
-from paxoskv.wire.net.output_backlog import OutputBacklog, OutputBudget
 
 
 @pytest.fixture
@@ -276,7 +277,7 @@ async def test_the_ipv6_wildcard_listens_on_ipv4_if_the_kernel_has_no_ipv6(monke
 
 
 @pytest.mark.parametrize(
-    ("hosts", "bound", "is_loopback_only"),
+    ("hosts", "bound", "expected"),
     [
         (("n1", "n2"), "127.0.1.1", True),
         (("n1", "n2"), "10.0.0.1", False),
@@ -286,12 +287,12 @@ async def test_the_ipv6_wildcard_listens_on_ipv4_if_the_kernel_has_no_ipv6(monke
     ],
 )
 def test_a_name_that_binds_loopback_alone_is_noticed(
-    tmp_path: Path, hosts: tuple[str, str], bound: str, is_loopback_only: bool
+    tmp_path: Path, hosts: tuple[str, str], bound: str, expected: bool
 ) -> None:
     entries = [(number, f"{host}:{number}", f"{host}:1{number}", f"{number}") for number, host in enumerate(hosts, 1)]
     path = tmp_path / "cluster.toml"
     path.write_text(config.render("c", "paxos", entries))
-    assert listening.is_loopback_only(config.load(path), 1, [Address(bound, 11)]) is is_loopback_only
+    assert is_loopback_only(config.load(path), 1, [Address(bound, 11)]) is expected
 
 
 def test_a_lagging_checkpoint_writes_larger_slices() -> None:

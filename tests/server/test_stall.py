@@ -10,10 +10,10 @@ from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, OK, PUT, Operation
 from paxoskv.core.results import Result
+from paxoskv.runtime.logs import NodeLog
 from paxoskv.server import config
 from paxoskv.server.clients.stall import SLICE_S_MAX, STALL_S_MAX, WriteStall
 from paxoskv.server.modes import MODES
-from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.sqlite import SqliteStorage

@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from paxoskv.cli.streams import warn
-from paxoskv.server.monitoring.logs import LEVELS, NodeLog
-from paxoskv.wire.net.journald import JournalStream
+from paxoskv.runtime.journald import JournalStream
+from paxoskv.runtime.logs import LEVELS, NodeLog
 
 LINE_BYTES_MAX = 48 * 1024
 

@@ -9,9 +9,9 @@ import time
 import pytest
 
 from paxoskv.gateway.listeners import OWNER_ONLY, UnixListener
-from paxoskv.wire.net import loops, pauses, ready_order
+from paxoskv.runtime import loops, pauses, ready_order
+from paxoskv.runtime.ready_order import ReadyOrder
 from paxoskv.wire.net.machine import real_monotonic
-from paxoskv.wire.net.ready_order import ReadyOrder
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs epoll and timerfd")
 STEP_S, TIMERS = 0.01, 8

@@ -12,8 +12,8 @@ from paxoskv.client.client import connect
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.core.address import Address
 from paxoskv.gateway.listeners import Place, check_exposure, default_places, parse_place
-from paxoskv.server.monitoring.logs import LEVELS
-from paxoskv.wire.net import loops
+from paxoskv.runtime import loops
+from paxoskv.runtime.logs import LEVELS
 
 _PLACE = "HOST:PORT|unix:PATH"
 

@@ -82,7 +82,7 @@ def host(
     # These imports are slow, so they follow the signal handlers.
     from paxoskv.host.children import Children
     from paxoskv.host.supervisor import Supervisor
-    from paxoskv.server.monitoring.logs import NodeLog
+    from paxoskv.runtime.logs import NodeLog
     from paxoskv.tools.local.launcher import own_python
 
     command = [*own_python(), "-m", "paxoskv", "serve", "--stop-with-stdin", "--stop-with-host", *options]

@@ -9,9 +9,9 @@ from typing import NoReturn
 import click
 
 from paxoskv.cli.ending import require_main_thread
-from paxoskv.server.lifecycle.signals import shutdown_signals
-from paxoskv.wire.net.journald import prefix_standard_streams
-from paxoskv.wire.net.systemd import exit_code_after
+from paxoskv.runtime.journald import prefix_standard_streams
+from paxoskv.runtime.signals import shutdown_signals
+from paxoskv.runtime.systemd import exit_code_after
 
 
 class ServiceCommand(click.Command):

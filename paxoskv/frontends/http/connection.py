@@ -15,8 +15,8 @@ from aiohttp.http import HttpProcessingError, HttpVersion11
 
 from paxoskv.core import errors
 from paxoskv.core.results import Result
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.connections import Connections
-from paxoskv.frontends.host import Host
 from paxoskv.frontends.http.request import Request
 from paxoskv.frontends.http.responses import HttpError
 from paxoskv.frontends.http.routes import Routes
@@ -24,9 +24,9 @@ from paxoskv.frontends.http.schema import LOCK
 from paxoskv.frontends.redis.connection import BACKLOG_S_MAX
 from paxoskv.frontends.refusals import error_of
 from paxoskv.frontends.stalls import Stalls
+from paxoskv.runtime.output_backlog import OutputBacklog
+from paxoskv.runtime.pauses import ABANDONED, Sender
 from paxoskv.transactions.results import KEY_BUSY
-from paxoskv.wire.net.output_backlog import OutputBacklog
-from paxoskv.wire.net.pauses import ABANDONED, Sender
 
 TICK_S = 1.0
 """Limits are counted in ticks, so that a pause of this node does not count against its clients."""

@@ -18,8 +18,8 @@ from paxoskv.core.operations import ABSENT, CONDITION_FAILED, DELETE, GET, INCR,
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation, after, next_limit, prefix_end
 from paxoskv.core.text import value_fields
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.future_target import FutureTarget, raise_if_error
-from paxoskv.frontends.host import Host
 from paxoskv.frontends.http import schema
 from paxoskv.frontends.http.preconditions import next_attempt_id
 from paxoskv.frontends.http.request import Request

@@ -1,4 +1,4 @@
-"""What the HTTP API needs from a node or gateway beyond `frontends.host.Host`."""
+"""What the HTTP API needs from a node or gateway beyond `frontends.backend.Host`."""
 
 from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple, Protocol

@@ -17,7 +17,7 @@ class Arrival:
         self.time = time
         """On the host's monotonic clock."""
         self.stamp = stamp
-        """On the pause clock (`wire.net.pauses`)."""
+        """On the pause clock (`runtime.pauses`)."""
         self.epoch = epoch
         """Among the connection's failures (`frontends.stalls`)."""
 

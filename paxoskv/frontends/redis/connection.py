@@ -10,16 +10,16 @@ from typing import Final
 
 from paxoskv.core.address import Address, unmap
 from paxoskv.core.results import Result
-from paxoskv.frontends.host import Host
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.login_gate import LoginGate
 from paxoskv.frontends.redis.backlog import Arrival, Backlog
 from paxoskv.frontends.redis.intake import Intake
 from paxoskv.frontends.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.frontends.redis.pipeline import Pipeline, Waiter
 from paxoskv.frontends.redis.session import Session, Sessions
-from paxoskv.wire.net.client_socket import ClientSocket
-from paxoskv.wire.net.partial_requests import SMALL_BYTES
-from paxoskv.wire.net.pauses import Sender
+from paxoskv.runtime.client_socket import ClientSocket
+from paxoskv.runtime.partial_requests import SMALL_BYTES
+from paxoskv.runtime.pauses import Sender
 from paxoskv.wire.net.sockets import has_hung_up
 
 BACKLOG_S_MAX: Final = 60.0

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from paxoskv.core import errors
-from paxoskv.frontends.host import TIME_POLL_S
+from paxoskv.frontends.backend import TIME_POLL_S
 from paxoskv.frontends.redis import replies, rights
 from paxoskv.frontends.redis.backlog import NOT_ARRIVED, Arrival
 from paxoskv.frontends.redis.commands import find

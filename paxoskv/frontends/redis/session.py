@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from paxoskv.frontends.access import Session as Access
-from paxoskv.frontends.host import Host
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.redis.atomic.executor import Executor
 from paxoskv.frontends.redis.atomic.process import Worker
 from paxoskv.frontends.redis.fair_queue import FairQueue

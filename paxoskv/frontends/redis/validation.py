@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from paxoskv.core.operations import SETRANGE, Operation
-from paxoskv.frontends.host import Host
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.redis.commands.table import CommandError, too_large
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server.monitoring.logs import Log
+from paxoskv.runtime.logs import Log
 from paxoskv.wire.security import tls
 from paxoskv.wire.security.node_certificate import CertificateFiles, NodeCertificate, Role
 

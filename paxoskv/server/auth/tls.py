@@ -11,8 +11,8 @@ from typing import Final
 
 from paxoskv.core.address import Address, unmap
 from paxoskv.core.errors import ConfigurationError, ProtocolError
+from paxoskv.runtime.logs import Log
 from paxoskv.server.auth.reload import Reloader
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.wire import client, framing, peer, peer_refusal
 from paxoskv.wire.peer_refusal import Incompatible

@@ -11,12 +11,12 @@ import msgspec
 from paxoskv.core import errors, operations
 from paxoskv.frontends.access import Session
 from paxoskv.frontends.refusals import error_of
+from paxoskv.runtime.pauses import ABANDONED, Sender
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
-from paxoskv.wire.net.pauses import ABANDONED, Sender
 
 CALLS_MAX: Final = 20_000
 """Calls in flight per connection. Most are idle long polls."""

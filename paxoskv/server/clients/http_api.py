@@ -10,7 +10,7 @@ from paxoskv.frontends.http.connection import Connection, time_requests
 from paxoskv.frontends.http.responses import HttpError
 from paxoskv.frontends.http.routes import Routes
 from paxoskv.frontends.http.services import Grant
-from paxoskv.server.lifecycle.listening import Port
+from paxoskv.runtime.listening import Port
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import judge
 from paxoskv.server.monitoring.own_view import own_view

@@ -9,10 +9,10 @@ from paxoskv.frontends.connections import Connections
 from paxoskv.frontends.login_gate import LOGIN_S_MAX
 from paxoskv.frontends.redis.connection import RedisConnection
 from paxoskv.frontends.redis.session import Sessions
+from paxoskv.runtime.resources import extra_peer_files
 from paxoskv.server.clients.connection import ClientConnection
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
-from paxoskv.server.lifecycle.resources import extra_peer_files
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.sockets import keep_alive

@@ -8,11 +8,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.runtime.listening import listen
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import file_entry, node_files, protection
 from paxoskv.server.lifecycle.data_directory import DataDirectory
-from paxoskv.server.lifecycle.listening import listen
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.storage.directory import datafile

@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from paxoskv.runtime.logs import Log
 from paxoskv.server.config import ClusterConfig
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.handshakes import collect_handshakes
 from paxoskv.server.lifecycle.startup import Startup
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.view import name_nodes
 from paxoskv.server.peers.second_cluster import has_used_id
 from paxoskv.storage.directory import datafile, lost_votes

@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any, cast
 
 from paxoskv.core.errors import ConfigurationError, ProtocolError
+from paxoskv.runtime.listening import listen
+from paxoskv.runtime.logs import Log
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import ClusterConfig
 from paxoskv.server.lifecycle.data_directory import DataDirectory
-from paxoskv.server.lifecycle.listening import listen
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire.checksums import FirstFrame
 
 Record = Callable[[tuple[Any, ...]], None]

@@ -12,9 +12,9 @@ from typing import Final
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.lost_votes import Damaged
+from paxoskv.runtime.logs import Log
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.directory import lost_votes
 from paxoskv.storage.errors import without_remedy
 from paxoskv.wire.net.machine import current_machine

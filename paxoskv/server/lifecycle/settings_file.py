@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.features import OLDEST_PEER_RELEASE
+from paxoskv.runtime.logs import Log
 from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.membership.cluster_state import stored_cluster_id
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.database import summary
 from paxoskv.wire.security.protection import REQUIRED, UNSTATED

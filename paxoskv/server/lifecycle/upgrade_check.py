@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from paxoskv.core import features
 from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.runtime.logs import Log
 from paxoskv.server.config import ClusterConfig
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.handshakes import collect_handshakes
 from paxoskv.server.lifecycle.startup import Startup
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.directory import datafile
 from paxoskv.wire import peer
 

@@ -23,16 +23,16 @@ from msgspec import structs
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import NotReached, PaxosKVError, StorageError
+from paxoskv.runtime.listening import SMALL_BURST, Port, listen
+from paxoskv.runtime.logs import Log
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files, protection
 from paxoskv.server.lifecycle.data_directory import DataDirectory
-from paxoskv.server.lifecycle.listening import SMALL_BURST, Port, listen
 from paxoskv.server.lifecycle.node_files import SavedSettings, Ticket
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership.cluster_state import store_cluster_state
 from paxoskv.server.membership.standby import StandbyProtocol
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.storage.directory import damaged_files, lost_votes
 from paxoskv.wire import peer
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest

@@ -5,9 +5,9 @@ from typing import Final, Protocol
 
 import msgspec
 
+from paxoskv.runtime.families import CONTENT_TYPE
+from paxoskv.runtime.monitoring_port import MonitoringServer, serve_body, serve_constant, serve_probe
 from paxoskv.server.monitoring import metrics
-from paxoskv.server.monitoring.families import CONTENT_TYPE
-from paxoskv.server.monitoring.port import MonitoringServer, serve_body, serve_constant, serve_probe
 
 _SCRIPTS: Final = ("dashboard", "chart", "dom", "format", "health", "load", "nodes", "slots")
 _ASSETS: Final = {

@@ -12,9 +12,9 @@ from msgspec.structs import asdict
 
 from paxoskv.core.address import Address
 from paxoskv.core.slots import SLOTS
-from paxoskv.frontends.histogram import Histogram
 from paxoskv.frontends.request_stats import RequestStats
-from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
+from paxoskv.runtime.histogram import Histogram
+from paxoskv.runtime.listening import SMALL_BURST, Port
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.app import HttpServer
 from paxoskv.server.monitoring.health import Health, judge

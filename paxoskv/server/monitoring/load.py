@@ -4,8 +4,8 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from paxoskv.core.errors import OutcomeUnknown, Overloaded, Unavailable
-from paxoskv.frontends.histogram import quantile_ms
 from paxoskv.frontends.request_stats import RequestStats
+from paxoskv.runtime.histogram import quantile_ms
 from paxoskv.wire.vitals import Vitals
 
 _SAMPLES: Final = 3

@@ -8,9 +8,10 @@ from typing import Any, Final
 from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from paxoskv.frontends.histogram import Histogram
+from paxoskv.frontends.request_metrics import request_metrics
 from paxoskv.frontends.request_stats import RequestStats
-from paxoskv.server.monitoring.families import buckets, labelled, render, request_metrics, scalar
+from paxoskv.runtime.families import buckets, labelled, render, scalar
+from paxoskv.runtime.histogram import Histogram
 from paxoskv.server.monitoring.health import Health
 
 # Name, path in the status, and help. Names that end in _total are counters. Each mode has only some of the paths.

@@ -25,10 +25,10 @@ from paxoskv.paxos import describe as paxos
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft import describe as raft
 from paxoskv.raft.engine import RaftEngine
+from paxoskv.runtime.logs import Log
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver, Output
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.traced_calls import TracedCalls, is_internal
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage

@@ -5,7 +5,7 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.server.monitoring.logs import Log
+from paxoskv.runtime.logs import Log
 from paxoskv.server.monitoring.view import is_wrong_clock
 from paxoskv.server.peers.cluster_time import ROUNDING_MS, STEP_MS, ClusterTime
 from paxoskv.server.peers.intervals import TOLERANCE_MS

@@ -21,7 +21,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.monitoring.repeats import Repeats
-from paxoskv.server.peers.host import PeerHost
+from paxoskv.server.peers.node_interface import PeerHost
 from paxoskv.server.peers.outgoing import Outgoing
 from paxoskv.server.peers.path_mtu import PathMtu
 from paxoskv.wire import checksums, peer

@@ -5,8 +5,8 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.server.context import NodeContext
-from paxoskv.server.peers.host import PeerHost
 from paxoskv.server.peers.link import PeerLink, PeerTarget
+from paxoskv.server.peers.node_interface import PeerHost
 
 # How long the link to a removed node may be down before it is closed.
 _DEPARTED_S: Final = 3.0

@@ -8,7 +8,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import without_forwarded_writes
 from paxoskv.server.monitoring.repeats import Repeats
-from paxoskv.server.peers.host import PeerHost
+from paxoskv.server.peers.node_interface import PeerHost
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import peer
 from paxoskv.wire.checksums import MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum

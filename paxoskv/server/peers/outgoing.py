@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
-from paxoskv.server.peers.host import PeerHost
+from paxoskv.server.peers.node_interface import PeerHost
 from paxoskv.wire import framing, peer
 from paxoskv.wire.checksums import CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import discard_unsent, keep_alive, limit_unsent, set_user_timeout

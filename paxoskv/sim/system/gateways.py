@@ -7,7 +7,7 @@ from typing import Any, Final
 from paxoskv.core.address import Address
 from paxoskv.core.errors import Unavailable
 from paxoskv.gateway.service import Gateway, Settings
-from paxoskv.server.monitoring.logs import Log, format_fields
+from paxoskv.runtime.logs import Log, format_fields
 from paxoskv.sim.history.pipelines import Command
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.loop import ProcessLoop

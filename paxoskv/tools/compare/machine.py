@@ -12,7 +12,7 @@ import timeit
 from pathlib import Path
 from typing import Any, Final
 
-from paxoskv.server.lifecycle.resources import cpu_limit
+from paxoskv.runtime.resources import cpu_limit
 from paxoskv.tools.compare import interference
 
 _SYNC_SAMPLES: Final = 60

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
+from paxoskv.runtime.child import Child
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.links import Links
 from paxoskv.tools.compare.load import Load, LoadFailed, LoadProcess, Measurement
 from paxoskv.tools.compare.processes import Missing, Usage
-from paxoskv.tools.local.child import Child
 
 _READY_S_MAX: Final = 60.0
 

@@ -15,11 +15,11 @@ from typing import Final
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.client.nodes.routing import Router
 from paxoskv.core.errors import NotReached, PaxosKVError
+from paxoskv.runtime import collector
 from paxoskv.tools.load.calls import Lane, Loading, Shot
 from paxoskv.tools.load.plan import Outcome, Plan
 from paxoskv.tools.load.sender import Sender
 from paxoskv.tools.load.timeline import Timeline
-from paxoskv.wire.net import collector
 
 _SETTLE_S: Final = 5.0
 OPEN_LOOP_TICK_S: Final = 0.001

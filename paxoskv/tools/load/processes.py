@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from paxoskv.runtime import loops
 from paxoskv.tools.load import children, workers
 from paxoskv.tools.load.application import Application
 from paxoskv.tools.load.children import ENDING_SIGNALS, PROGRESS_S, Parent, Show
 from paxoskv.tools.load.generator import Generator
 from paxoskv.tools.load.plan import Outcome, Plan
 from paxoskv.tools.load.threads import ThreadedApplication
-from paxoskv.wire.net import loops
 
 
 def run(plan: Plan, processes: int, show: Show) -> Outcome:

@@ -15,10 +15,10 @@ from functools import partial
 import paxoskv
 from paxoskv.core.errors import PaxosKVError, Unavailable
 from paxoskv.core.operations import APPEND, CAS, GET, INCR, KIND_NAMES, PUT
+from paxoskv.runtime import collector
 from paxoskv.sim.history.calls import CallRecorder, Completion
 from paxoskv.sim.workload import Request
 from paxoskv.tools.local.launcher import LocalCluster
-from paxoskv.wire.net import collector
 
 _LISTS = 64
 # Healthy, paused, healthy, killed, healthy.

@@ -9,7 +9,7 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.tools.local.child import Child
+from paxoskv.runtime.child import Child
 from paxoskv.tools.local.launcher import free_ports, own_python
 
 _READY_S_MAX: Final = 60.0

@@ -24,14 +24,14 @@ from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.cluster.quorum import blocking_size
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
 from paxoskv.core.limits import ELECTION_S_DEFAULT
+from paxoskv.runtime.child import Child
+from paxoskv.runtime.child import describe_exit as describe_exit
+from paxoskv.runtime.child import last_line as last_line
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
 from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.errors import NeedsNewerRelease
-from paxoskv.tools.local.child import Child
-from paxoskv.tools.local.child import describe_exit as describe_exit
-from paxoskv.tools.local.child import last_line as last_line
 from paxoskv.wire import client, framing
 from paxoskv.wire.security import tls
 

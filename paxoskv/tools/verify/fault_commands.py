@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from paxoskv.client.nodes.credentials import PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.core.address import Address
-from paxoskv.tools.local.child import describe_exit
+from paxoskv.runtime.child import describe_exit
 
 LOG_NAME: Final = "faults.log"
 _POLL_S: Final = 0.01

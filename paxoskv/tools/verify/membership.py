@@ -12,7 +12,7 @@ from typing import Final
 import paxoskv
 from paxoskv.client.admin import members
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
-from paxoskv.tools.local.child import describe_exit
+from paxoskv.runtime.child import describe_exit
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.members import Abort, Change, MemberList, Remove, SetReplicas
 

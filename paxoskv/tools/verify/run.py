@@ -17,6 +17,7 @@ import paxoskv
 from paxoskv import __version__, check
 from paxoskv.check.history import Fault
 from paxoskv.core.errors import ConfigurationError, OutcomeUnknown, PaxosKVError, PermissionDenied, Unavailable
+from paxoskv.runtime import collector
 from paxoskv.sim.history.calls import CallRecorder
 from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.launcher import LocalCluster
@@ -35,7 +36,6 @@ from paxoskv.tools.verify.pace import Pace
 from paxoskv.tools.verify.plan import Plan
 from paxoskv.tools.verify.probes import Probe, describe_ineffective, probe_node
 from paxoskv.tools.verify.transaction_history import HISTORY_NAMES, TransactionReport
-from paxoskv.wire.net import collector
 from paxoskv.wire.trace import merging, reading
 from paxoskv.wire.trace.reading import Event
 

@@ -1,1 +1,1 @@
-"""Protocol-independent networking: event loops, socket options, name resolution and buffer limits."""
+"""Protocol-independent networking: the machine's clocks, socket options and name resolution."""

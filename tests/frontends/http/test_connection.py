@@ -9,9 +9,9 @@ import pytest
 
 from paxoskv.frontends.http.connection import Connection
 from paxoskv.frontends.http.responses import respond
-from paxoskv.wire.net.output_backlog import OutputBudget
-from paxoskv.wire.net.partial_requests import PartialRequests
-from paxoskv.wire.net.pauses import Pauses
+from paxoskv.runtime.output_backlog import OutputBudget
+from paxoskv.runtime.partial_requests import PartialRequests
+from paxoskv.runtime.pauses import Pauses
 
 HEAD = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n"
 

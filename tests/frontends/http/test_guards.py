@@ -15,9 +15,9 @@ from harness.processes import running_cluster, started
 from harness.waiting import eventually
 
 from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.runtime import resources
 from paxoskv.server.auth.login import FAILURES_MAX
 from paxoskv.server.config import load
-from paxoskv.server.lifecycle import resources
 from paxoskv.tools.local import launcher
 from paxoskv.tools.local.secure import SecureSetup
 

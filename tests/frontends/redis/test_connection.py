@@ -24,7 +24,7 @@ from paxoskv.frontends.redis.commands.table import CommandCall
 from paxoskv.frontends.redis.connection import _address
 from paxoskv.frontends.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
 from paxoskv.frontends.redis.pipeline import OPERATION_S_MAX
-from paxoskv.wire.net.partial_requests import PartialRequests
+from paxoskv.runtime.partial_requests import PartialRequests
 from paxoskv.wire.net.sockets import has_hung_up
 
 

@@ -12,9 +12,9 @@ from paxoskv.core.address import Address
 from paxoskv.frontends.redis.atomic import executor, process
 from paxoskv.frontends.redis.commands import transactions
 from paxoskv.frontends.request_stats import RequestStats
+from paxoskv.runtime.pauses import Sender
 from paxoskv.server.clients import call_runner, connection
 from paxoskv.wire.client import CallRequest
-from paxoskv.wire.net.pauses import Sender
 
 pytestmark = [pytest.mark.interpreted, pytest.mark.parametrize("mode", ["paxos", "raft"])]
 

@@ -15,9 +15,9 @@ from harness.processes import running_cluster
 from harness.waiting import TIMEOUT_S
 
 from paxoskv.core.address import Address
-from paxoskv.server.lifecycle.listening import BURST, SMALL_BURST, Port
+from paxoskv.runtime.listening import BURST, SMALL_BURST, Port
+from paxoskv.runtime.monitoring_port import CONNECTIONS_MAX
 from paxoskv.server.monitoring.app import HttpServer
-from paxoskv.server.monitoring.port import CONNECTIONS_MAX
 from paxoskv.tools.local.launcher import api_address, http_address
 
 uvloop = pytest.importorskip("uvloop")

@@ -10,8 +10,8 @@ import pytest
 from sim.system.scripted import run
 
 from paxoskv.core.address import Address
+from paxoskv.runtime import listening
 from paxoskv.server.auth.exposure import Exposure
-from paxoskv.server.lifecycle import listening
 from paxoskv.wire.net.names import Name
 
 OLD, NEW = "10.9.0.1", "10.9.0.2"

@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server.lifecycle import process, resources
-from paxoskv.server.lifecycle.resources import check_threads, cpu_limit, memory_limit
+from paxoskv.runtime import resources
+from paxoskv.runtime.logs import NodeLog
+from paxoskv.runtime.resources import check_threads, cpu_limit, memory_limit
+from paxoskv.server.lifecycle import process
 from paxoskv.server.modes import MODES
-from paxoskv.server.monitoring.logs import NodeLog
 
 
 def write_cgroup_files(root: Path, groups: str, files: dict[str, str]) -> None:

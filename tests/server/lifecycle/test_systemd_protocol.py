@@ -10,9 +10,9 @@ from cli.calling import PROGRAM
 from harness.processes import started
 
 import paxoskv.sync
+from paxoskv.runtime import systemd
 from paxoskv.server import config
 from paxoskv.tools.local.launcher import free_base_port
-from paxoskv.wire.net import systemd
 
 pytestmark = pytest.mark.real_start
 

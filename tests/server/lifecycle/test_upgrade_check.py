@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from paxoskv.core import features
 from paxoskv.core.cluster.membership import Identity
+from paxoskv.runtime.logs import NodeLog
 from paxoskv.server.lifecycle import upgrade_check
 from paxoskv.server.lifecycle.settings_file import SettingsFile
 from paxoskv.server.lifecycle.startup import Startup
-from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
 from paxoskv.storage.directory import datafile
 from paxoskv.tools.local.launcher import free_base_port, prepare

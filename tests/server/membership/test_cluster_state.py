@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from paxoskv.core import errors, features, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
+from paxoskv.runtime.logs import NodeLog
 from paxoskv.server.config import Options
 from paxoskv.server.membership import move_plan
 from paxoskv.server.membership.cluster_state import enable_founding_features
 from paxoskv.server.membership.map_exchange import MapExchange
 from paxoskv.server.modes import MODES
-from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import free_base_port, prepare

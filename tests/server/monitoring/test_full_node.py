@@ -14,7 +14,7 @@ from harness.processes import started
 from harness.waiting import eventually
 
 from paxoskv.cli import main
-from paxoskv.server.lifecycle import resources
+from paxoskv.runtime import resources
 from paxoskv.tools.local.launcher import free_base_port, prepare
 from paxoskv.tools.local.secure import SecureSetup
 

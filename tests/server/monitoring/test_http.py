@@ -23,8 +23,8 @@ from paxoskv.cli.cluster.health import health
 from paxoskv.cli.cluster.status import status
 from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.address import Address
+from paxoskv.runtime.monitoring_port import CONNECTIONS_MAX
 from paxoskv.server.monitoring.metrics import SCALARS
-from paxoskv.server.monitoring.port import CONNECTIONS_MAX
 from paxoskv.tools.local.launcher import free_base_port
 
 PROMETHEUS = Path(__file__).parents[3] / "deploy/prometheus"

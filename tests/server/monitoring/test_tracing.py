@@ -13,7 +13,7 @@ from harness.processes import running_cluster
 
 import paxoskv
 from paxoskv import sync
-from paxoskv.server.monitoring.logs import NodeLog
+from paxoskv.runtime.logs import NodeLog
 from paxoskv.server.monitoring.tracing import TraceFile, TraceRecorder
 from paxoskv.tools.film import make_reel
 from paxoskv.tools.local.launcher import free_base_port, prepare

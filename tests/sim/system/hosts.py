@@ -21,17 +21,17 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, PaxosKVError, Unavailable
 from paxoskv.host.plan import DATA, NODE, Host
 from paxoskv.host.supervisor import Supervisor
+from paxoskv.runtime import systemd
+from paxoskv.runtime.logs import Log, format_fields
 from paxoskv.server import config
 from paxoskv.server.lifecycle import file_choice, node_files
 from paxoskv.server.lifecycle import run as life
 from paxoskv.server.lifecycle.startup import Startup
-from paxoskv.server.monitoring.logs import Log, format_fields
 from paxoskv.sim.system.disk import SimulatedDirectory
 from paxoskv.sim.system.nodes import CLIENT_PORT, NodeProcess, Server
 from paxoskv.sim.system.world import new_client
 from paxoskv.tools import host_layout
 from paxoskv.wire.members import Remove
-from paxoskv.wire.net import systemd
 from sim.system.scripted import run
 
 STEP_S = 0.25

@@ -9,9 +9,9 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.client.admin import members
-from paxoskv.frontends.histogram import Histogram
 from paxoskv.frontends.request_stats import RequestStats
 from paxoskv.paxos.records import Record
+from paxoskv.runtime.histogram import Histogram
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
 from paxoskv.server.monitoring.metrics import Scrape

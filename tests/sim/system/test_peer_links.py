@@ -7,8 +7,8 @@ import random
 import pytest
 from harness.rules import Rules
 
+from paxoskv.runtime.logs import Log
 from paxoskv.server.monitoring.health import check_stop
-from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.survey import assess, view_of
 from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.world import new_client

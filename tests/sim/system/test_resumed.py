@@ -16,7 +16,7 @@ from sim.system.scripted import run
 from sim.system.test_http_ids import api_address, enable_api
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
-SENDER = "wire.net.pauses:Sender."
+SENDER = "runtime.pauses:Sender."
 JUDGE = SENDER + "has_abandoned"
 REFUSED = b"the node was paused"
 WRITES = {
@@ -134,7 +134,7 @@ def test_reads_and_a_last_write_from_the_end_of_a_long_pause_run(order, last):
     run(script)
 
 
-@catches("work counts as a pause", "wire.net.pauses:Pauses.check", " - (cpu_s - self._cpu_s)", "", 4)
+@catches("work counts as a pause", "runtime.pauses:Pauses.check", " - (cpu_s - self._cpu_s)", "", 4)
 @catches("a close suffices", JUDGE, "waited_s > 0", "True", 0.3)
 @pytest.mark.parametrize("busy_s", [0.3, 4])
 def test_a_node_that_is_only_busy_runs_the_write_of_a_client_that_sends_and_closes(busy_s):
@@ -242,7 +242,7 @@ def test_a_write_that_had_not_reached_the_engine_is_refused(mode):
     run(script, mode)
 
 
-@catches("forwarded", "wire.net.pauses:Pauses.stamp_peer_input", "total_before(_READ_PASSES)", "total_s", "paxos")
+@catches("forwarded", "runtime.pauses:Pauses.stamp_peer_input", "total_before(_READ_PASSES)", "total_s", "paxos")
 @MODES
 @pytest.mark.interpreted
 def test_a_forwarded_write_does_not_reach_the_engine_of_a_resumed_node(mode):

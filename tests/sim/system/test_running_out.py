@@ -8,7 +8,7 @@ from paxoskv.client.nodes.connection import LOST, Connection
 from paxoskv.core.address import Address
 from paxoskv.core.errors import NotReached
 from paxoskv.core.operations import PUT
-from paxoskv.server.lifecycle import resources
+from paxoskv.runtime import resources
 from paxoskv.server.monitoring import findings
 from paxoskv.server.monitoring.survey import assess
 from paxoskv.wire import client as wire

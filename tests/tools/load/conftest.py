@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 from client.fake_node import FakeNode, Store, ThreadedNodes, threaded_nodes
 
-from paxoskv.wire.net import collector
+from paxoskv.runtime import collector
 
 
 @pytest.fixture(autouse=True)

@@ -20,10 +20,10 @@ from harness.waiting import eventually, eventually_async, lengthening
 import paxoskv
 from paxoskv.cli import main
 from paxoskv.cli.lab import verify_output
+from paxoskv.runtime import collector
 from paxoskv.tools.verify import clients, pace, probes, run
 from paxoskv.tools.verify.fault_commands import Shell
 from paxoskv.tools.verify.lock_history import LockHistory, LockReport
-from paxoskv.wire.net import collector
 
 VERIFY = (sys.executable, "-m", "paxoskv", "verify")
 # A run without an acknowledged write does not pass, so it must outlast a stall of a busy machine.

@@ -9,7 +9,7 @@ from paxoskv.core.operations import ERROR_STATUS_MIN, TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.stamps import Seen, StampedGet, is_unchanged
 from paxoskv.frontends.access import Session as Access
-from paxoskv.frontends.host import Host
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.redis.atomic.messages import KeyCopy
 
 _WINDOW: Final = 256

@@ -17,7 +17,7 @@ import msgspec
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import bytes_max
-from paxoskv.frontends.host import Host
+from paxoskv.frontends.backend import Host
 from paxoskv.frontends.redis import replies
 from paxoskv.frontends.redis.atomic.draft import Changes, Draft
 from paxoskv.frontends.redis.atomic.limits import COVERS_ALL, too_many_bytes
@@ -50,7 +50,7 @@ from paxoskv.frontends.redis.scripting.resp import ReplyBuffer, ReplyTooLarge
 from paxoskv.frontends.redis.scripting.sandbox import Aborted, check_syntax, run_script
 from paxoskv.frontends.redis.session import Session, Sessions
 from paxoskv.frontends.redis.validation import Validator
-from paxoskv.wire.net.journald import prefix_standard_streams
+from paxoskv.runtime.journald import prefix_standard_streams
 
 _ADDRESS_SPACE_BYTES: Final = 768 * 1024 * 1024
 _BATCH_CPU_S: Final = 0.02

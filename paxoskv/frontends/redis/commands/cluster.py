@@ -10,7 +10,7 @@ from typing import Final
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.slots import SLOTS, key_slot
-from paxoskv.frontends.host import Topology
+from paxoskv.frontends.backend import Topology
 from paxoskv.frontends.redis import replies
 from paxoskv.frontends.redis.commands.table import NO_KEY, Arguments, CommandError, command, container
 from paxoskv.frontends.redis.session import Session

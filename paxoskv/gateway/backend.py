@@ -17,12 +17,12 @@ from paxoskv.frontends.resources import Resources
 from paxoskv.gateway import programs
 from paxoskv.gateway.cluster import ClusterView
 from paxoskv.gateway.relay import Relay
-from paxoskv.server.lifecycle.resources import clients_max
-from paxoskv.server.monitoring.logs import Log
+from paxoskv.runtime.logs import Log
+from paxoskv.runtime.output_backlog import OutputBudget
+from paxoskv.runtime.pauses import Pauses
+from paxoskv.runtime.resources import clients_max
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire.net.machine import current_machine
-from paxoskv.wire.net.output_backlog import OutputBudget
-from paxoskv.wire.net.pauses import Pauses
 
 _CAPACITY: Final = Capacity()
 """A gateway has a node's limits on operations in flight and on unread replies."""
@@ -46,7 +46,7 @@ class _NoPeers:
 
 
 class GatewayHost:
-    """Implements `frontends.host.Host`."""
+    """Implements `frontends.backend.Host`."""
 
     def __init__(self, client: Client, cluster: ClusterView, log: Log, runs_scripts: bool) -> None:
         machine = current_machine()

@@ -23,7 +23,7 @@ input of a pause comes out within a known number of passes, and is stamped with 
 
 This counts no bytes, so it works above TLS too. It treats a request from the pause's last moment like one from its
 first. Linux does know the age of a connection's newest bytes, so `Sender.last_stamp` dates the last request exactly.
-A Unix socket has no such age. There a gateway dates the first request, to within a second (`wire.net.ready_order`).
+A Unix socket has no such age. There a gateway dates the first request, to within a second (`runtime.ready_order`).
 """
 
 import asyncio
@@ -37,7 +37,7 @@ from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.net.sockets import has_hung_up, is_unix, last_read_age_s
 
 if TYPE_CHECKING:
-    from paxoskv.wire.net.ready_order import ReadyOrder
+    from paxoskv.runtime.ready_order import ReadyOrder
 
 ABANDONED: Final = Result(
     errors.Unavailable.status, b"the node was paused while this request waited; nothing was changed, try again", 0

@@ -17,7 +17,7 @@ import traceback
 from abc import ABC, abstractmethod
 from typing import Any, Final
 
-from paxoskv.wire.net import journald
+from paxoskv.runtime import journald
 
 # Longer values are truncated.
 _CHARACTERS_MAX = 1000

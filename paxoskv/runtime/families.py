@@ -1,18 +1,14 @@
 """Builds the Prometheus metric families of a node or gateway. Each name gets the prefix `paxoskv_`."""
 
-from collections import Counter
-from collections.abc import Iterator
 from itertools import accumulate
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from paxoskv.core.errors import BY_STATUS
-from paxoskv.frontends.histogram import BOUNDS_S, Histogram
-from paxoskv.frontends.request_stats import RequestStats
+from paxoskv.runtime.histogram import BOUNDS_S, Histogram
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _BUCKET_LABELS: Final = (*map(floatToGoString, BOUNDS_S), "+Inf")
@@ -43,16 +39,3 @@ def labelled(name: str, text: str, labels: tuple[str, ...], values: dict[Any, An
 def buckets(histogram: Histogram) -> list[tuple[str, float]]:
     """Return a histogram's cumulative counts."""
     return list(zip(_BUCKET_LABELS, accumulate(histogram.counts), strict=True))
-
-
-def request_metrics(requests: RequestStats, prefix: str = "") -> Iterator[Metric]:
-    """Yield the counts and the latency of client operations."""
-    counts: Counter[tuple[str, str]] = Counter()
-    for (operation, status), count in requests.counts.items():
-        counts[operation, BY_STATUS[status].code if status in BY_STATUS else "ok"] += count
-    yield labelled(f"{prefix}requests_total", "Answered client operations.", ("operation", "result"), counts)
-    text = "Time from parsing an operation to its result."
-    latency = HistogramMetricFamily(f"paxoskv_{prefix}request_duration_seconds", text, labels=["operation"])
-    for operation, histogram in requests.latency.items():
-        latency.add_metric([operation], buckets(histogram), histogram.sum_s)
-    yield latency

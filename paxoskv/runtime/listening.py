@@ -1,4 +1,4 @@
-"""Binds a node's ports, keeps them on the addresses of their host names, and explains why binding failed."""
+"""Binds a process's ports, keeps them on the addresses of their host names, and explains why binding failed."""
 
 import asyncio
 import contextlib
@@ -7,18 +7,15 @@ import ipaddress
 import os
 import resource
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server.monitoring.logs import Log
-from paxoskv.wire.net.loops import fallback_reason
+from paxoskv.runtime.logs import Log
+from paxoskv.runtime.loops import fallback_reason
 from paxoskv.wire.net.names import Name
-
-if TYPE_CHECKING:  # A gateway uses this module, and need not load the configuration's parser.
-    from paxoskv.server.config import ClusterConfig
 
 BURST: Final = 64
 """Maximum number of connections that a port accepts at once."""
@@ -181,16 +178,6 @@ def _has_left_machine(host: str) -> bool:
     except OSError as error:
         return error.errno == errno.EADDRNOTAVAIL
     return False
-
-
-def is_loopback_only(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
-    """Whether this node's host name resolves only to loopback, as on Debian, while its peers are on other hosts."""
-    name = config.node(number).listen_peer.host
-    return (
-        name not in ("localhost", *[address.host for address in bound])
-        and all([address.is_loopback for address in bound])
-        and any([node.peer.host != name for node in config.nodes.values()])
-    )
 
 
 async def listen(address: Address, factory: Callable[[], asyncio.Protocol], what: str) -> asyncio.Server:

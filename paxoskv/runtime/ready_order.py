@@ -1,4 +1,4 @@
-"""Dates the input that has reached a Unix socket during a pause of the process (`wire.net.pauses`).
+"""Dates the input that has reached a Unix socket during a pause of the process (`runtime.pauses`).
 
 Linux records when a TCP connection's bytes arrive, but not when those of a Unix socket do. It does keep epoll's ready
 list in the order in which the descriptors became ready, even while the process is stopped, and uvloop runs its
@@ -31,7 +31,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.wire.net import loops
+from paxoskv.runtime import loops
 from paxoskv.wire.net.machine import real_monotonic
 
 _TIMERS: Final = 32

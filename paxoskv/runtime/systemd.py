@@ -10,6 +10,8 @@ import signal
 import socket
 from typing import Final
 
+STATE_DIRECTORY: Final = "/var/lib/paxoskv"
+"""The only directory in which the units let a node write."""
 EXIT_HANGUP: Final = 128 + signal.SIGHUP
 """The units restart a service that exits with this code."""
 STANDARD_INPUT: Final = "stdin"

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, cast
 
-from paxoskv.wire.net.output_backlog import OutputBacklog, OutputBudget
+from paxoskv.runtime.output_backlog import OutputBacklog, OutputBudget
 
 _WRITE_BUFFER_BYTES: Final = 1024 * 1024
 

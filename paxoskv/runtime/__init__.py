@@ -1,0 +1,1 @@
+"""What any server process needs, whether a node, a gateway or a supervisor: signals, ports, logs and limits."""
