@@ -1,4 +1,4 @@
-# Build from the repository root: docker build -f deploy/Dockerfile -t paxoskv:0.6.0 .
+# Build from the repository root: docker build -f deploy/Dockerfile -t paxoskv:0.7.0 .
 FROM python:3.15-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev make
 WORKDIR /src

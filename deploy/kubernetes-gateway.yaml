@@ -21,7 +21,7 @@ spec:
       terminationGracePeriodSeconds: 45
       initContainers:
         - name: gateway
-          image: paxoskv:0.6.0
+          image: paxoskv:0.7.0
           # This makes it a sidecar, which starts before the application and stops after it.
           restartPolicy: Always
           args: [gateway]
