@@ -322,7 +322,7 @@ test-compiled-short: $(INSTALLED) compiled
 		tests/frontends/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted"
 
 test-compiled: test-compiled-short
-	$(COMPILED_PYTEST) tests/server tests/frontends tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \
+	$(COMPILED_PYTEST) tests/server tests/runtime tests/frontends tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \
 		tests/cli/data/test_ttl_and_scan.py -m "not interpreted"
 
 clean:

@@ -32,7 +32,7 @@ _NEED_ROOT = ("tests/hosts/", "tests/kubernetes/", "tests/machine/")
 _LIBRARIES, _APPLICATIONS = "tests/libraries/", "tests/applications/"
 _JAVASCRIPT = ("paxoskv/server/monitoring/static/", "tests/eslint/", "tests/node_clients/", "tests/libraries/node/")
 _COMPILED_TESTS = ("tests/compiled/", "tests/server/", "tests/storage/", "tests/wire/", "tests/core/cluster/")
-_COMPILED_TESTS += ("tests/frontends/", "tests/tools/local/", "tests/cli/data/")
+_COMPILED_TESTS += ("tests/frontends/", "tests/runtime/", "tests/tools/local/", "tests/cli/data/")
 # Prose and figures, as opposed to code and test data.
 _DOCUMENT = re.compile(r".*\.md|docs/.*\.(svg|png|gif)|comparison/results/.*|tests/long_cases\.json")
 # These tests check the whole tree, such as its links and published figures.

@@ -49,6 +49,7 @@ SAFETY_CRITICAL = (
     r"core/",
     r"paxos/",
     r"raft/",
+    r"runtime/",
     r"server/auth/test_rejoin.py",
     r"server/lifecycle/",
     r"server/membership/",
