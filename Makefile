@@ -319,7 +319,8 @@ COMPILED_PYTEST = PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pyth
 test-compiled-short: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
 	$(COMPILED_PYTEST) tests/server/test_cluster.py tests/server/test_raft.py tests/frontends/redis/test_cluster.py \
-		tests/frontends/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted"
+		tests/frontends/redis/test_parser.py tests/runtime/test_journald.py tests/storage/journal tests/wire \
+		-m "not interpreted"
 
 test-compiled: test-compiled-short
 	$(COMPILED_PYTEST) tests/server tests/runtime tests/frontends tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import select
 import socket
 import stat
 from collections.abc import Callable
@@ -20,7 +21,7 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.runtime.ready_order import DatedFactory, ReadyOrder
+from paxoskv.runtime.pauses import Pauses
 
 Place = Address | Path
 """A TCP address, or the path of a Unix socket."""
@@ -68,17 +69,28 @@ def check_exposure(option: str, place: Place, user: str, trusts_local_users: boo
 
 
 class UnixListener:
-    """A listening Unix socket, and its file."""
+    """A listening Unix socket, and its file.
+
+    libuv accepts one connection per pass of the event loop, so the connections that queue up during a pause of the
+    process can take a thousand passes to come out. The listener tells `Pauses` about them, or their old writes would
+    count as new.
+    """
 
     def __init__(
-        self, path: Path, factory: Callable[[], asyncio.Protocol], what: str, mode: int, order: ReadyOrder | None = None
+        self, path: Path, factory: Callable[[], asyncio.Protocol], what: str, mode: int, pauses: Pauses
     ) -> None:
-        """`what` names the listener in errors. `order` dates the connections that arrive during a pause."""
-        self._order = order
+        """`what` names the listener in errors."""
         self._path, self._factory, self._what, self._mode = path, factory, what, mode
         self._server: asyncio.Server | None = None
         self._file: os.stat_result | None = None
         """The socket file that this listener has created."""
+        self._pauses = pauses
+        self._paused_s = pauses.total_s
+        """The pause clock at the latest accept."""
+        self._old_connections_max = 0
+        """How many connections from the latest pause may still be queued. Under load the queue may never be empty, and
+        without this bound the writes of new connections would then be refused for ever."""
+        self._queue = select.poll()
 
     async def open(self) -> None:
         """Start listening. Raises ConfigurationError."""
@@ -90,13 +102,24 @@ class UnixListener:
             # Nobody can connect before `listen`, so the umask's mode is never in force.
             os.chmod(self._path, self._mode)
             loop = asyncio.get_running_loop()
-            factory = self._factory if self._order is None else DatedFactory(self._order, listener, self._factory)
-            self._server = await loop.create_unix_server(factory, sock=listener, backlog=_BACKLOG)
+            self._queue.register(listener, select.POLLIN)
+            self._server = await loop.create_unix_server(self._accept, sock=listener, backlog=_BACKLOG)
         except OSError as error:
             listener.close()
             self.close()
             reason = error.strerror or str(error)
             raise ConfigurationError(f"the {self._what} socket {self._path} cannot be listened on: {reason}") from None
+
+    def _accept(self) -> asyncio.Protocol:
+        """Return the protocol for a connection that the event loop has accepted."""
+        if (paused_s := self._pauses.check()) > self._paused_s:
+            self._paused_s, self._old_connections_max = paused_s, _BACKLOG + 1  # Linux queues one more than asked.
+        if self._old_connections_max and self._queue.poll(0):
+            self._old_connections_max -= 1
+            self._pauses.record_queued_connection()
+        else:
+            self._old_connections_max = 0
+        return self._factory()
 
     def _remove_stale_file(self) -> None:
         """Remove the socket of a gateway that was killed. Raises OSError if anything else has the path."""

@@ -22,7 +22,6 @@ from paxoskv.gateway.listeners import OWNER_ONLY, Place, UnixListener
 from paxoskv.gateway.waits import GatewayServices
 from paxoskv.runtime.listening import SMALL_BURST, Port
 from paxoskv.runtime.logs import Log
-from paxoskv.runtime.ready_order import ReadyOrder
 from paxoskv.wire.client import TOO_MANY
 from paxoskv.wire.net.sockets import keep_alive
 
@@ -68,8 +67,6 @@ class Gateway:
         self.host = GatewayHost(client, self.cluster, log, settings.runs_scripts)
         self.connections = Connections(self.host, Sessions(settings.redis_serial, settings.script_worker))
         self._listeners: list[Port | UnixListener] = []
-        self._ready_order: ReadyOrder | None = None
-        """Set if a listener is a Unix socket, and this system can date its input."""
         self._monitor: GatewayMonitor | None = None
         self._monitoring_port: Port | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -107,26 +104,14 @@ class Gateway:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CONNECT_S):
                 await self.cluster.has_answered.wait()
-        if (isinstance(settings.redis, Path) or isinstance(settings.api, Path)) and ReadyOrder.is_supported():
-            self._ready_order = self.host.resources.pauses.ready_order = ReadyOrder()
-            self._ready_order.on_queued = self.host.resources.pauses.record_queued_connection
         if settings.redis is not None:
             await self._listen(settings.redis, partial(_NewRedisClient, self.host, self.connections), "redis")
         if settings.api is not None and accept_http is not None:
             await self._listen(settings.api, accept_http, "api")
-        self._start_ready_order()
         # This port opens last, because Kubernetes starts the application as soon as its sidecar's probe passes.
         if self._monitoring_port is not None:
             await self._monitoring_port.open()
             self._log.info("serving http", url=f"http://{settings.http}/")
-
-    def _start_ready_order(self) -> None:
-        try:
-            if self._ready_order is not None:
-                self._ready_order.start()
-        except OSError as error:
-            effect = "after a freeze, recent writes on a Unix socket may be refused too"
-            self._log.warning("timers not available", reason=error.strerror, effect=effect)
 
     async def _check_pauses(self) -> None:
         while True:
@@ -159,7 +144,8 @@ class Gateway:
 
     async def _listen(self, place: Place, accept: Callable[[], asyncio.Protocol], what: str) -> None:
         if isinstance(place, Path):
-            self._listeners.append(UnixListener(place, accept, what, self._settings.socket_mode, self._ready_order))
+            pauses = self.host.resources.pauses
+            self._listeners.append(UnixListener(place, accept, what, self._settings.socket_mode, pauses))
         else:
             self._listeners.append(Port(place, accept, what, self._log))
         await self._listeners[-1].open()
@@ -206,8 +192,6 @@ class Gateway:
     async def _close(self) -> None:
         self.host.stopping = True
         self._close_listeners()
-        if self._ready_order is not None:
-            self._ready_order.close()
         await self.connections.close_front_ends()
         for task in self._tasks:
             task.cancel()

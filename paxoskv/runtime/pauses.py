@@ -23,21 +23,18 @@ input of a pause comes out within a known number of passes, and is stamped with 
 
 This counts no bytes, so it works above TLS too. It treats a request from the pause's last moment like one from its
 first. Linux does know the age of a connection's newest bytes, so `Sender.last_stamp` dates the last request exactly.
-A Unix socket has no such age. There a gateway dates the first request, to within a second (`runtime.ready_order`).
+A Unix socket has no such age, so all its input counts as having waited through the whole pause.
 """
 
 import asyncio
 import math
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from paxoskv.core import errors
 from paxoskv.core.results import Result
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.net.sockets import has_hung_up, is_unix, last_read_age_s
-
-if TYPE_CHECKING:
-    from paxoskv.runtime.ready_order import ReadyOrder
 
 ABANDONED: Final = Result(
     errors.Unavailable.status, b"the node was paused while this request waited; nothing was changed, try again", 0
@@ -64,8 +61,6 @@ class Pauses:
     def __init__(self) -> None:
         self.total_s = 0.0
         """The length of all pauses that `check` has noticed."""
-        self.ready_order: ReadyOrder | None = None
-        """Dates the input of Unix sockets. Only a gateway that listens on one sets this."""
         self._machine = current_machine()
         self._resumed_at = -math.inf
         self._sampled_at = math.inf
@@ -113,10 +108,6 @@ class Pauses:
         """Return the time since the latest pause."""
         return self._machine.monotonic() - self._resumed_at
 
-    def stamp_at(self, time: float) -> float:
-        """Return a lower bound for the clock's reading at a monotonic time. It is exact within the latest pause."""
-        return self.total_s - max(self._resumed_at - time, 0.0)
-
     def stamp_peer_input(self) -> float:
         """Return the stamp of a read from a peer. A peer sends no work before this node has answered its handshake."""
         self.check()
@@ -156,17 +147,12 @@ class Sender:
         is_large, transport = size >= _FULL_BYTES, self.transport
         if self.stamp < total_s and transport is not None and is_unix(transport):
             is_large = size >= _UNIX_FULL_BYTES
-            # A later read, or one behind a full socket, may get bytes that are older than their place in the order.
-            if pauses.ready_order is not None and not is_same_pause and not self._backlog_until:
-                self.stamp = max(self.stamp, pauses.stamp_at(pauses.ready_order.arrived_after(transport)))
         is_full = self.stamp < total_s and is_large
         self._backlog_until = pauses.running_s() + _BACKLOG_S if is_full else 0.0
 
     def record_resumed_reading(self) -> None:
         """Record the end of flow control. If a pause fell into it, the socket still holds that pause's input."""
         total_s = self._pauses.check()
-        if self._pauses.ready_order is not None and self.transport is not None:
-            self._pauses.ready_order.hold(self.transport)
         if self._read_at < total_s:
             self._read_at, self._backlog_until = total_s, self._pauses.running_s() + _BACKLOG_S
 

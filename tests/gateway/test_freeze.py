@@ -1,4 +1,4 @@
-"""After a freeze, a gateway runs the writes that have just arrived and refuses old ones, on TCP and Unix sockets."""
+"""After a freeze, a gateway refuses old writes. Only on TCP can it tell, and run, those that have just arrived."""
 
 import contextlib
 import http.client
@@ -21,7 +21,7 @@ TIMEOUT_S = 3
 """Of a Redis write. The HTTP requests ask for the same."""
 FREEZE_S = 3.5
 FRESH_S_MAX = 1.5
-"""A write counts as fresh if the gateway answers within this time. Its date can be a second too early."""
+"""A write counts as fresh if the gateway answers within this time."""
 
 
 class Caller:
@@ -56,8 +56,6 @@ def state_of(pid):
 
 @contextlib.contextmanager
 def frozen(pid):
-    # In the microseconds after a read, a socket still has that read's place in the ready list.
-    eventually(lambda: state_of(pid) == "S")
     os.kill(pid, signal.SIGSTOP)
     try:
         eventually(lambda: state_of(pid) == "T")
@@ -68,10 +66,9 @@ def frozen(pid):
 
 @pytest.mark.parametrize("family", ["unix", "tcp"])
 @pytest.mark.parametrize("old_protocol", ["redis", "http"])
-def test_a_write_sent_just_before_the_thaw_runs_and_an_old_one_is_refused(
+def test_an_old_write_is_refused_and_one_sent_just_before_the_thaw_runs_on_tcp(
     cluster, tmp_path_factory, family, old_protocol
 ):
-    """On a Unix socket, new connections share the date of the first. So each listener gets only old or fresh ones."""
     folder = tmp_path_factory.mktemp("gw")
     redis, api = [folder / "redis", folder / "api"] if family == "unix" else free_addresses(2)
     places = {"redis": redis, "http": api}
@@ -102,6 +99,9 @@ def test_a_write_sent_just_before_the_thaw_runs_and_an_old_one_is_refused(
             is_fresh = time.monotonic() - sent_at < FRESH_S_MAX
             assert [each.receive() for each in old] == [None] * 5
             assert [eventually(each.increment) for each in old] == [2, 2, 1, 1, 1], "a refused write has no effect"
+            if family == "unix":
+                assert counts == [None] * 5
+                counts = [eventually(each.increment) for each in fresh]
             if is_fresh or None not in counts:
                 break
         assert counts == [2, 2, 1, 1, 1]
@@ -119,3 +119,4 @@ def test_old_writes_are_refused_however_many_connections_wait_to_be_accepted(clu
                 each.send()
             time.sleep(FREEZE_S)
         assert [each.receive() for each in callers] == [None] * 100
+        assert [eventually(each.increment) for each in callers] == [1] * 100
