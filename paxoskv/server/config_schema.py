@@ -1,10 +1,7 @@
 """The syntax and schema of cluster.toml. Every ValueError raised here names the setting and the remedy."""
 
-import codecs
-import re
 import reprlib
 import tomllib
-import unicodedata
 from typing import Annotated, Any
 
 import msgspec
@@ -77,14 +74,6 @@ _EXPECTED = {
     "tls_dir": 'a directory, such as tls_dir = "/etc/paxoskv/tls"',
     "data": 'a directory, such as data = "/var/lib/paxoskv"',
 }
-# Characters that word processors and web pages introduce, by Unicode category.
-_PASTED = {
-    "Pi": 'replace curly quotes with straight quotes (")',
-    "Pf": 'replace curly quotes with straight quotes (")',
-    "Zs": "replace it with an ordinary space",
-    "Cf": "remove this invisible character",
-}
-_STRING_OR_COMMENT = re.compile(r""""[^"]*"|'[^']*'|#.*""")
 
 
 def convert_table[Table: Struct](table: dict[str, Any], schema: type[Table], where: str) -> Table:
@@ -115,31 +104,12 @@ def _explain_table(table: dict[str, Any], schema: type[Struct], where: str) -> s
 
 
 def parse_toml(data: bytes) -> dict[str, Any]:
-    """Parse UTF-8 TOML, with or without a byte order mark and with any line endings."""
-    text = re.sub(r"\r\n?", "\n", _decode(data))
+    """Parse UTF-8 TOML, with or without a byte order mark."""
     try:
-        return tomllib.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise ValueError(f"invalid TOML: {error}{_explain_pasted(text)}") from None
-
-
-def _decode(data: bytes) -> str:
-    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        raise ValueError("the file is encoded as UTF-32; save it as UTF-8")
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or data[:2].count(0) == 1:
-        raise ValueError("the file is encoded as UTF-16; save it as UTF-8")
-    try:
-        return data.decode().removeprefix("\ufeff")
+        return tomllib.loads(data.decode("utf-8-sig"))
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not valid UTF-8; save the file as UTF-8") from None
-
-
-def _explain_pasted(text: str) -> str:
-    """Name the first typographic character outside strings and comments, if there is one."""
-    for number, line in enumerate(text.split("\n"), 1):
-        for character in _STRING_OR_COMMENT.sub("", line):
-            if not character.isascii() and (remedy := _PASTED.get(unicodedata.category(character))):
-                name = unicodedata.name(character).lower()
-                return f"; line {number} has a {name} (U+{ord(character):04X}): {remedy}"
-    return ""
+        raise ValueError(f"the file is not valid UTF-8 ({error}); save it as UTF-8") from None
+    except (ValueError, RecursionError) as error:
+        # UTF-16 without a byte order mark passes the decoder.
+        advice = "; the file has NUL bytes, so save it as UTF-8" if b"\0" in data else ""
+        raise ValueError(f"invalid TOML: {error}{advice}") from None

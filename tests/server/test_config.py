@@ -82,19 +82,11 @@ ONE = f"[[nodes]]\n{NODE.format(1, 7401, 7501)}"
 TEXT = f'cluster = "c"\n{ONE}'
 BAD: dict[str, tuple[str | bytes, str, str]] = {
     "no TOML": ('cluster = "c', "invalid TOML", "Unterminated string"),
-    "curly quotes": (TEXT.replace('"c"', "\u201cc\u201d"), "line 1 has a left double quot", "curly quotes"),
-    "a curly closing quote": (TEXT.replace('"c"', '"c\u201d'), "line 1 has a right double quot", "curly quotes"),
-    "a no-break space": (
-        "# \u201charmless\u201d\n" + TEXT.replace("id = ", "id\xa0= "),
-        "line 4 has a no-break space",
-        "ordinary space",
-    ),
-    "a zero width space": (TEXT + "\u200b", "zero width space", "remove"),
-    **{
-        name: (TEXT.encode(name), name[:6], "save it as UTF-8") for name in ("UTF-16", "UTF-16LE", "UTF-16BE", "UTF-32")
-    },
+    "curly quotes": (TEXT.replace('"c"', "\u201cc\u201d"), "invalid TOML", "line 1, column 11"),
+    **{name: (TEXT.encode(name), "not valid UTF-8", "save it as UTF-8") for name in ("UTF-16", "UTF-32")},
+    **{name: (TEXT.encode(name), "NUL bytes", "save it as UTF-8") for name in ("UTF-16LE", "UTF-16BE")},
     "a limit with an unknown unit": (TEXT + '[limits]\nkey_bytes_max = "1q"', "'key_bytes_max'", "such as 64k"),
-    "no UTF-8": (b'cluster = "\xff"', "line 1 is not valid UTF-8", "save the file as UTF-8"),
+    "no UTF-8": (b'cluster = "\xff"', "byte 0xff in position 11", "save it as UTF-8"),
     "nothing at all": ("", "the file lacks 'cluster'", 'such as cluster = "orders"'),
     "no cluster": (ONE, "the file lacks 'cluster'", 'such as cluster = "orders"'),
     "an empty cluster": (f'cluster = ""\n{ONE}', "'cluster' is empty", "give the cluster a name"),

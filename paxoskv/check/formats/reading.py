@@ -36,8 +36,6 @@ _JSON: Final = re.compile(rb'\s*+(\[\s*+)?\{\s*+(?=["}])')
 _JSON_TOKEN: Final = re.compile(rb'"((?:[^"\\]++|\\.)*+)"?(\s*+:)?|[{}]')
 _EDN_BLANK: Final = rb"(?:[\s,]++|;[^\n]*+)*+"
 _EDN: Final = re.compile(rb"%b[\[(]?%b(?:(?:#[A-Za-z][\w./-]*+)?\s*+\{%b:|#_|[\])])" % ((_EDN_BLANK,) * 3))
-_COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh")
-_UTF_16: Final = (b"\xff\xfe", b"\xfe\xff")
 _EMPTY: Final = "the history is empty: it has no client operations"
 """An error, because a broken recorder must not look like a correct store."""
 
@@ -288,11 +286,12 @@ def _detect_format(head: bytes) -> str:
         return "jsonl"
     if _EDN.match(head):
         return "jepsen-edn"
-    if head.startswith(_COMPRESSED):
-        raise Unreadable(1, "compressed; unpack it first, as in: zcat FILE | paxoskv check -")
-    if head.startswith(_UTF_16):
-        raise Unreadable(1, "UTF-16, expected UTF-8; convert it first, as in: iconv -f UTF-16 -t UTF-8 FILE")
-    # A log can start with anything, and its first operation can be arbitrarily far in.
+    try:
+        head.partition(b"\n")[0].decode()
+    except UnicodeDecodeError as error:
+        advice = "unpack the file if it is compressed, or save it as UTF-8"
+        raise Unreadable(1, f"not valid UTF-8 ({error.reason}); {advice}") from None
+    # A log can start with any text, and its first operation can be arbitrarily far in.
     return "jepsen-log"
 
 

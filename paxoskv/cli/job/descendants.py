@@ -5,6 +5,7 @@ none is left once it has no children. Elsewhere it knows the command's process g
 """
 
 import contextlib
+import ctypes
 import os
 import signal
 import subprocess
@@ -22,10 +23,6 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 
 def set_subreaper(is_on: bool) -> bool:
     """Start or stop adopting orphaned descendants. Return whether the system supports it."""
-    try:
-        import ctypes
-    except ImportError:  # Python can be built without it.
-        return False
     arguments = map(ctypes.c_ulong, (is_on, 0, 0, 0))
     return _IS_LINUX and ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *arguments) == 0
 
