@@ -1,5 +1,6 @@
 """The semantics of operations, checked against an independent model."""
 
+import inspect
 import re
 from typing import Any
 
@@ -223,3 +224,9 @@ def test_delete_take_expire_and_renew_have_no_effect_on_an_absent_key() -> None:
         b"v",
         60,
     )
+
+
+def test_a_kind_that_reuses_a_number_fails_the_import() -> None:
+    source = inspect.getsource(operations).replace("GUARD: Final = 13", "GUARD: Final = PUT")
+    with pytest.raises(AssertionError, match="same number"):
+        exec(source, {"__name__": "changed"})

@@ -75,8 +75,9 @@ async def _send(kv: KeyOperations, request: Request, timeout: float | None) -> t
             return await kv.incr(key, argument, timeout=timeout)
         case operations.APPEND:
             return await kv.append(key, argument, timeout=timeout)
-        case _:
+        case operations.SWAP:
             return await kv.swap(key, argument, timeout=timeout)
+    raise ValueError(f"no client call is defined for the operation kind {operations.KIND_NAMES[kind]!r}")
 
 
 class CallRecorder(Recorder):

@@ -2,10 +2,14 @@
 
 import asyncio
 import gc
+from unittest.mock import AsyncMock
 
+import pytest
+
+from paxoskv.check.history import KINDS as CHECKED_KINDS
 from paxoskv.check.history import Operation
-from paxoskv.core.operations import PUT
-from paxoskv.sim.history.calls import CallRecorder
+from paxoskv.core.operations import KINDS, PUT
+from paxoskv.sim.history.calls import CallRecorder, perform
 
 
 class Store:
@@ -31,3 +35,15 @@ async def test_cancelled_and_pending_calls_are_recorded_once_as_unanswered():
         call.cancel()
         await asyncio.wait([call])
         assert [(each.client, each.outcome) for each in recorder.history()] == [(1, "unknown"), (2, "unknown")]
+
+
+@pytest.mark.parametrize("kind", KINDS.values(), ids=lambda kind: kind.name)
+async def test_a_request_makes_the_call_of_its_own_kind_or_none(kind):
+    kv, request = AsyncMock(**{f"{kind.name}.return_value": (None, 1)}), (kind.number, b"k", None, None)
+    if kind.name in CHECKED_KINDS:
+        await perform(kv, request, None)
+        assert [name for name, *_ in kv.method_calls] == [kind.name]
+    else:
+        with pytest.raises(ValueError, match=kind.name):
+            await perform(kv, request, None)
+        assert kv.method_calls == []
