@@ -81,7 +81,7 @@ help:
 	@echo "make lint-js       lint the dashboard and the tests' JavaScript; needs Node.js"
 	@echo "make fuzz          fuzz each parser for ten minutes; needs Python 3.14"
 	@echo "make sim           run 2,000 simulations with faults, and 1,000 with changes of members too, on all cores"
-	@echo "make spec          check the specification: prove its models with Ivy, and run their counterexamples"
+	@echo "make spec          prove the models with Ivy, and run their counterexamples"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
 	@echo "make soak          run a cluster under load and faults for 30 minutes; report memory, descriptors and disk"
 	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"

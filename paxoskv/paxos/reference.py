@@ -1,6 +1,6 @@
 """The per-key protocol, written plainly. Read this before the rest of the engine.
 
-This module is the specification. It replicates one key, sends one message at a time, and is never run by a server. The
+This module is the reference. It replicates one key, sends one message at a time, and is never run by a server. The
 engine simulator checks the engine's votes, proposals and answers against the `Acceptor` and the rules below
 (`paxoskv.sim.engine.refinement`). Labels such as A1 and B3 refer to the rules and counterexamples in
 docs/internals/protocol.md. docs/how-it-works.md walks through this module with diagrams, and has the proof.

@@ -3,7 +3,7 @@
 The manual defines a label in bold and in parentheses, or as the first cell of a table row. A module defines one by
 starting a line of its docstring with the label in parentheses. Any other mention is a citation.
 
-The labels in the specification's models are citations too. Each must also name a rule that has a mutant.
+The labels in the Ivy models are citations too. Each must also name a rule that has a mutant.
 """
 
 import ast

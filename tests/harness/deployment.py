@@ -26,6 +26,12 @@ from paxoskv.tools.local.launcher import free_base_port
 
 DEPLOY = REPOSITORY / "deploy"
 BIN = Path(sys.executable).parent
+START_UNITS = """\
+install -D -m 644 cluster.toml /etc/paxoskv/cluster.toml
+install -m 644 deploy/paxoskv@.service deploy/paxoskv.target /etc/systemd/system/
+systemctl enable --now paxoskv.target paxoskv@7401 paxoskv@7402 paxoskv@7403
+"""
+"""Starts a unit for each node, as the manual of 0.6.0 does."""
 FOUNDERS = range(3)
 UNIT = (DEPLOY / "paxoskv.service").read_text()
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")

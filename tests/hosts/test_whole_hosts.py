@@ -8,6 +8,7 @@ import subprocess
 import sys
 
 import pytest
+from harness.deployment import START_UNITS
 from harness.examples import commands, is_shown, transcript
 from harness.manual import example
 from harness.waiting import eventually
@@ -23,7 +24,6 @@ GUIDE = "docs/guides/hosts.md"
 DEPLOY_GUIDE = "docs/guides/deploy.md"
 NAMES = ("host-a", "host-b", "host-c")
 START = example(DEPLOY_GUIDE, "systemctl enable --now")
-START_UNITS = example(GUIDE, "enable --now paxoskv.target")
 STOP = example(GUIDE, "systemctl stop paxoskv\n")
 RESIZE = example(GUIDE, "set-nodes-per-host 3")
 [APPLY] = commands(example(GUIDE, "member apply --config cluster.toml\n"))

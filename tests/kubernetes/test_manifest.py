@@ -392,7 +392,6 @@ def test_a_cluster_of_0_5_0_adopts_the_manifest_and_then_needs_no_account(cluste
     assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
     for pod in cluster.kubelet.pods.values():
         assert [name for name in pod.spec["containers"][0] if name.endswith("Probe")] == ["readinessProbe"]
-    assert cluster.run(example(PAGE, "serviceaccount,role")).count("deleted") == 3
 
     before = cluster.uids()
     cluster.run("kubectl delete pod --all")

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from harness.deployment import BIN, DEPLOY
+from harness.deployment import BIN, DEPLOY, START_UNITS
 from harness.examples import commands
 from harness.manual import example, read_page
 from machine.clients import connect, wait_for_reply
@@ -323,7 +323,7 @@ def test_the_target_and_then_one_unit_start_and_stop_several_nodes(machine, peer
     machine.run(f"systemctl disable --now paxoskv && rm {CLONE}/cluster.toml")
     [create] = commands(example(HOSTS_GUIDE, "config create"))
     follow(machine, [create.replace("host-a host-b host-c", " ".join(NAMES)).replace("--tls", "--insecure")])
-    follow(machine, commands(example(HOSTS_GUIDE, "enable --now paxoskv.target")))
+    follow(machine, commands(START_UNITS))
     ports = (7401, 7402, 7403)
     for port in ports:
         assert wait_for_reply("PING", port=port)

@@ -130,7 +130,7 @@ def simulate(
 
     Each seed determines a cluster, a workload and a fault schedule. Every run checks invariants, linearizability (with
     transactions, strict serializability), and progress after the faults end. Without --system, the Paxos engine is also
-    checked against its specification, paxoskv/paxos/reference.py. The command stops after ten failures.
+    checked against the reference, paxoskv/paxos/reference.py. The command stops after ten failures.
 
     Exits with 0 if all runs pass. Otherwise it prints a replay command for each failure and exits with 1.
 
