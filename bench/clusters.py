@@ -1,6 +1,5 @@
 """Runs clusters and scenarios of `paxoskv compare` for the benchmarks that need real nodes."""
 
-import asyncio
 import contextlib
 import os
 import sys
@@ -11,8 +10,6 @@ from pathlib import Path
 from typing import Final
 
 import paxoskv.sync
-from paxoskv.client.nodes.dialing import open_connection
-from paxoskv.core.address import Address
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
@@ -93,27 +90,6 @@ def running_with_gateway() -> Iterator[tuple[LocalCluster, LocalGateway]]:
         yield cluster, gateway
 
 
-def stall_disk(system: Mode, node: int, active: bool) -> None:
-    """Hang or release the disk of a node that runs with --fault-injection."""
-
-    async def call() -> None:
-        address = Address.parse(system.endpoints([node]))
-        with contextlib.closing(await open_connection(*address, _CONNECT_S, lambda *_: None)) as connection:
-            await connection.inject_fault("disk-stall", active)
-
-    asyncio.run(call())
-
-
 def write_load(nodes: int, keys: int, seconds: float) -> Load:
     """Return a load that saturates a cluster with overwrites."""
     return Load(CLIENTS_PER_NODE * nodes, seconds, keys=keys, timeout_s=30.0, fill=True)
-
-
-def write_rates(sample: Measurement) -> dict[str, float]:
-    """Return a sample's throughput per CPU second of the busiest node, and per second."""
-    return {"writes per CPU s": sample["ops_per_busiest_cpu_s"], "writes per s": sample["ops_per_s"]}
-
-
-def measure_writes(system: Mode, keys: int, seconds: float) -> dict[str, float]:
-    """Saturate a running cluster, and return its `write_rates`."""
-    return write_rates(system.drive(write_load(len(system.nodes), keys, seconds)))

@@ -1,20 +1,15 @@
 """The benchmarks run and report every metric. The measured values are not checked."""
 
-import http.server
 import json
 import shutil
-import socketserver
 import subprocess
 import sys
-import threading
 from pathlib import Path
 from unittest.mock import Mock
 
-import click
 import pytest
-from click.testing import CliRunner
 
-from bench import clusters, http_api, locks, multi_key, redis_door
+from bench import clusters, locks
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.scenario import Pace
 
@@ -109,133 +104,12 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
     assert "(accept)" in run("bench.engine_profile", "put, key held", "64")
 
 
-@pytest.mark.skipif(
-    not (shutil.which("redis-server") and shutil.which("redis-benchmark")),
-    reason="redis-server or redis-benchmark is not installed; on Debian: apt-get install redis-server redis-tools",
-)
-def test_the_redis_api_is_compared_with_a_real_redis(tmp_path: Path) -> None:
-    path = tmp_path / "figures.json"
-    printed = run("bench.redis_door", "--quick", "--clients", "32", "--own-keys", "--json", str(path))
-    written = json.loads(path.read_text())
-    assert list(written) == [
-        "paxoskv, one node of three",
-        "paxoskv, three at once",
-        "paxoskv, three, keys of their own",
-        "redis, one node, one disk",
-    ]
-    for row in written.values():
-        assert list(row) == ["set -P 1", "get -P 1", "set -P 16", "get -P 16"]
-        for figures in row.values():
-            assert list(figures) == ["requests_per_s", "p50_ms", "p99_ms", "cpu_us", "errors"]
-            assert figures["requests_per_s"] > 0
-    assert "Requests a second" in printed
-
-
-def test_each_redis_run_is_compared_with_the_preceding_etcd_run(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(redis_door, "measure", lambda *_: {"requests_per_s": 600.0, "errors": 0})
-    etcd = {"set": 300.0, "get": 100.0}
-    redis_door.show(redis_door.run([redis_door.Target("ours", [], [])], 1, 1, 1, etcd.__getitem__))
-    assert "ours 600 (2.0x) 600 (6.0x) 600 (2.0x) 600 (6.0x)" in " ".join(capsys.readouterr().out.split())
-
-
-needs_wrk = pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed; on Debian: apt-get install wrk")
-
-
-@needs_wrk
-def test_the_http_api_is_measured_with_wrk(tmp_path: Path) -> None:
-    run("bench.http_api", "--quick", "--systems", "paxos", "--json", str(tmp_path / "figures.json"))
-    written = json.loads((tmp_path / "figures.json").read_text())
-    assert len(written) == 12
-    for row in written.values():
-        assert list(row["paxos"]) == ["requests_per_s", "p99_ms", "p99_over_median"]
-        assert row["paxos"]["requests_per_s"] > 0
-
-
-@needs_wrk
-def test_wrk_reaches_every_port_and_an_error_status_ends_the_benchmark() -> None:
-    ports = set()
-
-    class Refusing(http.server.BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
-        def do_GET(self) -> None:
-            ports.add(self.connection.getsockname()[1])
-            self.send_error(503)
-
-    with (
-        socketserver.TCPServer(("127.0.0.1", 0), Refusing) as one,
-        socketserver.TCPServer(("127.0.0.1", 0), Refusing) as other,
-    ):
-        for server in (one, other):
-            threading.Thread(target=server.serve_forever, daemon=True).start()
-        both = [one.server_address[1], other.server_address[1]]
-        try:
-            with pytest.raises(click.ClickException, match=r"'error_statuses': [1-9]"):
-                http_api.measure(both, [http_api.Request("GET", "/", "")], False, connections=2, seconds=1)
-        finally:
-            one.shutdown()
-            other.shutdown()
-    assert ports == {*both}
-
-
-def test_the_http_benchmark_names_a_missing_wrk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", "")
-    assert "wrk is not installed" in CliRunner().invoke(http_api.main, ["--quick"]).stderr
-
-
-class _FakeRedis(socketserver.StreamRequestHandler):
-    """Fails the first `failing` SETs, and reports the number of errors in INFO."""
-
-    failing = 0
-    errors = 0
-
-    def handle(self) -> None:
-        for line in self.rfile:
-            words = (
-                [self.rfile.readline() and self.rfile.readline()[:-2] for _ in range(int(line[1:]))]
-                if (line.startswith(b"*"))
-                else line.split()
-            )
-            name = words[0].upper()
-            if name == b"INFO":
-                self.wfile.write(b"total_error_replies:%d\r\n" % _FakeRedis.errors)
-                return
-            if name == b"SET" and _FakeRedis.failing:
-                _FakeRedis.failing -= 1
-                _FakeRedis.errors += 1
-                self.wfile.write(b"-UNKNOWN perhaps\r\n")
-            else:
-                self.wfile.write(b"*0\r\n" if name == b"CONFIG" else b"+OK\r\n")
-
-
-@pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is not installed")
-@pytest.mark.parametrize(("failing", "figures"), [(0, 5), (2, 5), (1000, 1)])
-def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(failing: int, figures: int) -> None:
-    _FakeRedis.failing, _FakeRedis.errors = failing, 0
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _FakeRedis) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        target = redis_door.Target("fake", [server.server_address[1]], [])
-        found = redis_door.measure(target, "set", clients=1, pipeline=1, requests=20)
-        server.shutdown()
-    assert len(found) == figures
-    assert found["errors"] == _FakeRedis.errors >= min(failing, 5)
-
-
 BUSY_METRICS = ["writes per s", "p99 ms", "slowest ms", "worst ms", "errors"]
 
 
 @pytest.mark.parametrize(
     ("name", "rows", "row", "cells"),
     [
-        ("client", 6, "retry_writes=False", {"random keys": ["value"], "hot key": ["value"]}),
-        (
-            "scale_out",
-            7,
-            "9 nodes / 3 nodes",
-            {key: ["ratio"] for key in ("writes per CPU s", "writes per s", "database size")},
-        ),
         (
             "idle",
             1,
@@ -245,7 +119,6 @@ BUSY_METRICS = ["writes per s", "p99 ms", "slowest ms", "worst ms", "errors"]
         ("cores", 8, "transact on two keys", {count: ["us", "over one"] for count in ("1", "2")}),
         ("leader", 3, "3 replicas, 4 KiB", {name: ["us", "over others", "over Paxos"] for name in ("Paxos", "Raft")}),
         ("filling", 2, "evicting", {key: ["value"] for key in ("keys", "median ms", "slowest ms")}),
-        ("non_replica", 6, "SET, clients: 1, p50 ms", {key: ["value"] for key in ("replica", "non-replica", "ratio")}),
         (
             "planned_changes",
             9,
@@ -253,12 +126,6 @@ BUSY_METRICS = ["writes per s", "p99 ms", "slowest ms", "worst ms", "errors"]
             {mode: ["slowest ms", "worst ms", "p99 ms", "writes", "errors"] for mode in clusters.MODES},
         ),
         ("busy_faults", 4, "throttle", {"paxos": [*BUSY_METRICS, "p99 ratio"], "raft": BUSY_METRICS}),
-        (
-            "failover",
-            5,
-            "paxos, partition",
-            {key: ["ms", "errors", "miscounted"] for key in ("random keys", "hot key")},
-        ),
     ],
 )
 def test_a_benchmark_that_runs_a_scenario_keeps_its_json_keys(
@@ -270,7 +137,6 @@ def test_a_benchmark_that_runs_a_scenario_keeps_its_json_keys(
     assert {column: list(cell) for column, cell in figures[row].items()} == cells
     for cell in (cell for columns in figures.values() for cell in columns.values()):
         assert next(iter(cell.values())) > 0
-        assert cell.get("errors") or not cell.get("miscounted")
 
 
 @pytest.mark.parametrize(("call_s", "errors", "seconds"), [(0, {}, 1), (3, {}, 4), (99, {}, 8), (3, {"failed": 1}, 1)])
@@ -284,39 +150,10 @@ def test_an_empty_sample_is_taken_again_for_longer_up_to_a_limit(call_s: int, er
     assert sample["duration_s"] == seconds
 
 
-def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
-    run("bench.beyond_cache", "--quick", "--json", str(tmp_path / "figures.json"))
-    figures = json.loads((tmp_path / "figures.json").read_text())
-    assert {"warm page cache", "cold page cache", "one disk hangs"} <= set(figures)
-    for columns in figures.values():
-        assert list(columns) == ["paxos", "raft"]
-        # The slowest call, unlike the rate, also covers calls that end after the short sample.
-        assert all(cell["per s"] >= 0 and cell["ms"] > 0 and cell["errors"] == 0 for cell in columns.values())
-
-
 def test_the_memory_benchmark_reports_the_peak_and_the_rule_for_each_mode(tmp_path: Path) -> None:
     run("bench.memory", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert [list(row) for row in figures.values()] == [["peak", "rule"]] * 2
-
-
-def test_transactions_are_measured_relative_to_puts(tmp_path: Path) -> None:
-    parts = ("--part", "throughput", "--part", "latency")
-    run("bench.multi_key", "--quick", "--mode", "raft", *parts, "--json", str(tmp_path / "figures.json"))
-    figures = json.loads((tmp_path / "figures.json").read_text())
-    assert list(figures) == ["throughput", "latency"]
-    for part, rows in figures.items():
-        assert list(rows) == [f"raft, {name}" for name in multi_key.WORKLOADS]
-        assert all(row["over put"][part] > 0 for row in rows.values())
-
-
-def test_every_kind_of_call_is_measured_after_each_fault_of_the_coordinator(tmp_path: Path) -> None:
-    run("bench.multi_key", "--quick", "--mode", "paxos", "--part", "faults", "--json", str(tmp_path / "figures.json"))
-    rows = json.loads((tmp_path / "figures.json").read_text())["faults"]
-    assert list(rows) == ["paxos, no fault", "paxos, paused", "paxos, killed"]
-    for row in rows.values():
-        assert list(row) == ["get", "put", "snapshot", "transaction", "put, other key"]
-        assert all(cell["slowest ms"] > 0 for cell in row.values())
 
 
 def test_a_waiter_that_retakes_a_lock_overtakes_the_others_and_hands_nothing_over() -> None:

@@ -5,7 +5,7 @@ tests/sim/system/test_failover.py adds Raft mode, a hot key, and bounds on the t
 
 from harness.faulty_cluster import faulty_cluster
 
-from bench.failover import FAULTS
+FAULTS = ("SIGKILL", "SIGSTOP", "hung disk", "partition")
 
 
 async def test_every_task_continues_during_each_fault(tmp_path):
