@@ -780,7 +780,7 @@ MUTANTS = [
     (MethodMutant("a witness forgets", "V2", _EVIDENCE + "load_sightings", lambda *_: {}), outgrown_loss),
     (MethodMutant("a short log is ignored", "V1", _EVIDENCE + "find_loss_in_log", lambda *_: ""), short_log),
     (
-        Mutant("earlier starts count too", "V1", _EVIDENCE + "find_loss", " > seen.incarnation]", "]"),
+        Mutant("earlier starts count too", "V1", _EVIDENCE + "_find_loss_at_restart", " > seen.incarnation]", "]"),
         honest_restarts,
     ),
     (
