@@ -15,7 +15,7 @@ from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.tools.compare.report import content
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Plan
-from paxoskv.tools.compare.scenario import Pace
+from paxoskv.tools.compare.scenario import PORT_SPAN, Pace
 
 HERE: Final = Path(__file__).parent
 RESULTS: Final = HERE / "results" / "results.json"
@@ -76,6 +76,12 @@ class Names(click.ParamType[tuple[str, ...]]):
     help="File for the raw results. The report is written beside it.  [default: comparison/results/results.json; "
     "workers.json there with --scenario workers]",
 )
+@click.option(
+    "--base-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    help=f"Nodes listen on free ports from PORT+1 to PORT+{PORT_SPAN}.  [default: a free range]",
+)
 @click.option("--render", is_flag=True, help="Only regenerate the report from --out.")
 @click.option("--predict", is_flag=True, help="Like --render, and add an extrapolation to larger clusters.")
 @click.option("--resume", is_flag=True, help="Continue the run in --out: repeat failed trials and add missing ones.")
@@ -89,6 +95,7 @@ def main(
     minutes: float | None,
     folder: Path,
     out: Path | None,
+    base_port: int | None,
     render: bool,
     predict: bool,
     resume: bool,
@@ -142,6 +149,7 @@ def main(
             minutes=minutes,
             exhaustive=bool(only) or before.exhaustive,
             parts=parts if is_published else (),
+            base_port=base_port,
         )
         interrupted = False
         with interrupt_on_sigterm():

@@ -11,10 +11,9 @@ from comparison import charts, extrapolation, published, report
 from comparison.fault_figures import FaultFigures
 from comparison.published import ETCD, FAST_TIMEOUT_MS, GATEWAY, INTERPRETED, LEADER_ETCD, PAXOS, SPREAD, Row
 from comparison.scenarios.host_faults import BUSY, FROZEN, Fault
-from paxoskv.tools.compare import runner
 from paxoskv.tools.compare.report import conclusion, content, verdict
 from paxoskv.tools.compare.report.conclusion import Line
-from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.results import Results, name_trial
 from paxoskv.tools.compare.scenarios import workers as workers_scenario
 from paxoskv.tools.compare.tables import Cell, count_of, format_number
 
@@ -95,7 +94,8 @@ def _overview_rows(results: Results, wanted: Iterable[Row]) -> tuple[list[list[s
             unit = " ms" if row.figure.better == "lower" else ""
             medians = [line.main.paxos, *[each and each.rival for each in line.against]]
             cells = ["not measured" if each is None else format_number(each) + unit for each in medians]
-            rows.append([row.figure.title, row.client, _describe_outcomes(line), *cells])
+            remark = " (disturbed rounds)" if any(each and each.is_disturbed for each in line.against) else ""
+            rows.append([row.figure.title, row.client, _describe_outcomes(line) + remark, *cells])
             rounds += [each.rounds for each in line.against if each]
     return rows, rounds
 
@@ -114,7 +114,7 @@ def _conclusion(results: Results) -> str:
         lines.append(Line(scale_out.group, scale_out.title, [scale_out.main, None]))
     rows = conclusion.rows(lines)
     writes = published.OVERWRITES
-    raft, etcd = (writes.figure.by_round(results, each) for each in (writes.raft, writes.etcd))
+    raft, etcd = (writes.figure.series(results, each) for each in (writes.raft, writes.etcd))
     if (lead := writes.figure.compare(raft, etcd)) and lead.advantage and lead.outcome == "wins":
         title = "More writes/s than etcd, which Raft mode has too"
         medians = ["", format_number(lead.paxos), format_number(lead.rival)]
@@ -219,7 +219,7 @@ def _speed(results: Results) -> str:
 def _etcd_routing(results: Results) -> str:
     rows = []
     for row in (each for each in published.SPEED if LEADER_ETCD in each.etcd):
-        leader, members = (row.figure.by_round(results, [name]) for name in (LEADER_ETCD, ETCD))
+        leader, members = (row.figure.series(results, [name]) for name in (LEADER_ETCD, ETCD))
         if row.paxos == (PAXOS,) and (found := row.figure.compare(leader, members)) and found.advantage:
             rows.append(
                 f"{row.figure.title[0].lower()}{row.figure.title[1:]} {verdict.format_ratio(found.advantage.median)}"
@@ -232,8 +232,8 @@ def _regions(results: Results) -> str:
     pairs = [*zip(published.REGIONS, published.REGIONS, strict=True), *own]
     rows = []
     for row, paxos_row in pairs:
-        rivals = [row.figure.by_round(results, each) for each in (row.raft, row.etcd)]
-        line = Line.of(row.figure, paxos_row.figure.by_round(results, paxos_row.paxos), rivals)
+        rivals = [row.figure.series(results, each) for each in (row.raft, row.etcd)]
+        line = Line.of(row.figure, paxos_row.figure.series(results, paxos_row.paxos), rivals)
         medians = [*_medians(results, paxos_row, [paxos_row.paxos]), *_medians(results, row, (row.raft, row.etcd))]
         rows.append([row.figure.title, *medians, *_advantages(line)])
     head = ["", "Paxos mode", "Raft mode", "etcd", "Advantage over Raft mode", "Over etcd"]
@@ -251,14 +251,20 @@ def _medians(results: Results, row: Row, columns: Iterable[Sequence[str]]) -> li
 def _show(results: Results, row: Row, variants: Sequence[str], format_cell: Callable[[Cell], str] = str) -> str:
     """Format the best of a system's variants, and mark etcd's figure if its clients called only the leader."""
     variants = [name for name in variants if name in row.systems]
-    figures = row.figure.by_round(results, variants)
-    # An interrupted round can lack a system. Like the conclusion, show Paxos mode's rounds that Raft mode has too, and
-    # another system's rounds that Paxos mode has too.
-    partner = row.figure.by_round(results, row.raft if {*variants} <= {*row.paxos} else row.paxos)
-    paired = [value for repeat, value in figures.items() if repeat in partner]
-    cell = Cell.of(paired or list(figures.values()))
+    cell = Cell.of(_shown_values(results, row, variants))
     mark = _LEADER_ONLY if row.figure.best(results, variants) == LEADER_ETCD else ""
     return format_cell(cell) + mark if cell else ""
+
+
+def _shown_values(results: Results, row: Row, variants: Sequence[str]) -> list[float]:
+    """Return the figures behind a cell.
+
+    A round can lack a system, or be disturbed for one. Like the conclusion, this pairs Paxos mode's rounds with Raft
+    mode's, and another system's with Paxos mode's.
+    """
+    series = row.figure.series(results, variants)
+    partner = row.figure.series(results, row.raft if {*variants} <= {*row.paxos} else row.paxos)
+    return series.values(partner) or series.values()
 
 
 def _scale_out(results: Results) -> str:
@@ -340,7 +346,7 @@ def _describe_past_failures(results: Results) -> list[str]:
     identify = operator.itemgetter("scenario", "system", "repeat")
     still_failed = set(map(identify, results.failures))
     return [
-        f"{'Repeated' if results.is_done(*trial) else 'Left out'} after a failure: {runner.name_trial(*trial)}."
+        f"{'Repeated' if results.is_done(*trial) else 'Left out'} after a failure: {name_trial(*trial)}."
         for trial in dict.fromkeys(map(identify, results.about.get("all_failures", ())))
         if trial not in still_failed
     ]
@@ -352,7 +358,7 @@ def _describe_spread(results: Results) -> str:
         (cell.high / cell.low, _title(results, system), row.figure.title, cell)
         for row in published.SPEED
         for system in row.systems
-        if (cell := Cell.of(list(row.figure.by_round(results, [system]).values()))) and cell.low
+        if (cell := Cell.of(list(row.figure.series(results, [system]).by_round.values()))) and cell.low
     ]
     if not cells:
         return ""
@@ -364,7 +370,7 @@ def _describe_spread(results: Results) -> str:
 
 
 def _rounds(results: Results, rows: Iterable[Row]) -> list[int]:
-    return [len(row.figure.by_round(results, [system])) for row in rows for system in row.systems]
+    return [len(_shown_values(results, row, [system])) for row in rows for system in row.systems]
 
 
 def _captioned(results: Results, table: str, rounds: Iterable[int], remark: str = "") -> str:

@@ -59,7 +59,7 @@ class Row(NamedTuple):
 
     def line(self, results: Results) -> Line | None:
         """Compare Paxos mode with Raft mode and etcd."""
-        paxos, *rivals = (self.figure.by_round(results, each) for each in (self.paxos, self.raft, self.etcd))
+        paxos, *rivals = (self.figure.series(results, each) for each in (self.paxos, self.raft, self.etcd))
         return Line.of(self.figure, paxos, rivals)
 
     def part(self, systems: tuple[str, ...], rounds: int) -> Part:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from comparison import charts, headline, published
 from comparison.install import REPOSITORY
 from paxoskv.tools.compare import processes, runner
-from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.results import Results, name_trial
 from paxoskv.tools.compare.runner import Plan
 
 # A run writes these itself, so they say nothing about the code that it measures.
@@ -92,14 +92,14 @@ def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
 def _forget_unfinished_further_rounds(results: Results) -> None:
     """A further round is not resumed. If its figure is still undecided, the run starts a new one."""
     planned = {
-        runner.name_trial(part.scenario, system, repeat)
+        name_trial(part.scenario, system, repeat)
         for part in published.parts_of(results.about["options"]["scenarios"])
         for system in part.systems
         for repeat in range(part.rounds)
     }
     results.skipped = [name for name in results.skipped if name in planned]
     for trial in [(each["scenario"], each["system"], each["repeat"]) for each in results.failures]:
-        if runner.name_trial(*trial) not in planned:
+        if name_trial(*trial) not in planned:
             results.discard(*trial)
 
 

@@ -16,8 +16,8 @@ class OfferedLoad(Scenario):
     name = "offered-load"
     title = "Latency by offered load"
     method = (
-        "The load generator sends writes at a fixed rate. Latency counts from the scheduled time. A row ends with the "
-        f"first rate at which the system completed less than {_SUSTAINED_SHARE:.0%}."
+        f"The load generator writes {Load().keys:,} keys at a fixed rate. Latency counts from the scheduled time. "
+        f"A row ends with the first rate at which the system completed less than {_SUSTAINED_SHARE:.0%}."
     )
     samples, other_s = (4, 2), (4.0, 3.0)
     needs_open_loop = True
@@ -41,7 +41,10 @@ class OfferedLoad(Scenario):
 class Jitter(Scenario):
     name = "jitter"
     title = "Tail latency"
-    method = f"The load generator sends {_JITTER_RATE:,} writes per second for the length of {_JITTER_SAMPLES} samples."
+    method = (
+        f"The load generator sends {_JITTER_RATE:,} writes per second to {Load().keys:,} keys, for the length of "
+        f"{_JITTER_SAMPLES} samples."
+    )
     samples, other_s = (_JITTER_SAMPLES, _JITTER_SAMPLES), (0.0, 0.0)
     needs_open_loop = True
 

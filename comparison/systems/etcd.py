@@ -22,7 +22,6 @@ from paxoskv.raft.context import Timing
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.local.launcher import free_ports
 
 KEEPALIVE_S: Final = 10
 """gRPC raises any shorter interval to this one."""
@@ -89,7 +88,7 @@ class Etcd(System):
 
     def prepare(self, layout: Layout) -> None:
         count = len(layout.folders)
-        ports = free_ports(2 * count)
+        ports = layout.free_ports(2 * count)
         self._clients, self._peers = ports[:count], ports[count:]
         self._announced = [
             port if layout.links is None else layout.links.before(index + 1, port)

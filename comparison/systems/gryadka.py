@@ -12,7 +12,6 @@ from comparison.systems import redis
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.local.launcher import free_ports
 
 _FOLDER: Final = BUILD / "gryadka"
 
@@ -45,7 +44,7 @@ class Gryadka(System):
         return {"acceptors": redis.Redis().configuration(), "proposers": "one, or one for each node"}
 
     def prepare(self, layout: Layout) -> None:
-        self._ports = free_ports(len(layout.folders))
+        self._ports = layout.free_ports(len(layout.folders))
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         return redis.server_command(self._ports[number - 1], self.folder(number)), {}

@@ -14,7 +14,6 @@ from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft, Spread
 from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout
-from paxoskv.tools.local.launcher import free_ports
 
 _GATEWAY_READY_S_MAX: Final = 60.0
 _PRINT_BUILD: Final = "from paxoskv.core.build import BUILD; print(BUILD)"
@@ -97,7 +96,7 @@ class CompiledGateway(CompiledLeaderless):
 
     def start(self, layout: Layout) -> None:
         super().start(layout)
-        [self._port] = free_ports(1)
+        [self._port] = layout.free_ports(1)
         options = ["--endpoints", self.endpoints(self.numbers()), "--listen-redis", f"127.0.0.1:{self._port}"]
         command = processes.tied_to_parent([*self.program, "gateway", *options])
         self._gateway = Child(command, layout.folders[0].parent / "gateway.log", processes.environment())

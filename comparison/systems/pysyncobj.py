@@ -15,7 +15,6 @@ from comparison.install import REPOSITORY
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.local.launcher import free_ports
 
 # With the defaults, a single write waits for several 50 ms ticks, and all data is rewritten every 5,000 entries.
 _SETTINGS: Final = {
@@ -58,7 +57,7 @@ class PySyncObj(System):
 
     def prepare(self, layout: Layout) -> None:
         count = len(layout.folders)
-        ports = free_ports(2 * count)
+        ports = layout.free_ports(2 * count)
         self._ports, self._controls = ports[:count], ports[count:]
         self._announced = [
             port if layout.links is None else layout.links.before(index + 1, port)

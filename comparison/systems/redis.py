@@ -10,7 +10,6 @@ from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.local.launcher import free_ports
 
 _OPTIONS: Final = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
@@ -48,7 +47,7 @@ class Redis(System):
         return {"options": list(_OPTIONS)}
 
     def prepare(self, layout: Layout) -> None:
-        [self.port] = free_ports(1)
+        [self.port] = layout.free_ports(1)
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         return server_command(self.port, self.folder(number)), {}

@@ -9,7 +9,6 @@ from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import output
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.local.launcher import free_ports
 
 _JAR: Final = "/usr/share/java/zookeeper.jar"
 _SETTINGS: Final = {
@@ -44,7 +43,7 @@ class ZooKeeper(System):
 
     def prepare(self, layout: Layout) -> None:
         count = len(layout.folders)
-        ports = free_ports(3 * count)
+        ports = layout.free_ports(3 * count)
         self._clients, self._quorum, self._election = ports[:count], ports[count : 2 * count], ports[2 * count :]
         announced = [
             (quorum, election)

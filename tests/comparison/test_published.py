@@ -143,7 +143,7 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
     code, results = run([50] * published.ROUNDS)
     assert code == 0
     for row in published.ROWS:
-        assert all(len(row.figure.by_round(results, [system])) >= row.rounds for system in row.systems), row
+        assert all(len(row.figure.series(results, [system]).by_round) >= row.rounds for system in row.systems), row
     readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
     assert "when a node freezes | asyncio, 500 writes/s | ahead of both | 30 ms | 150 ms | 120 ms |" in readme
     reads = "| Reads per second | asyncio, 256 tasks in 4 processes |"
@@ -282,6 +282,32 @@ def test_an_unfinished_round_does_not_make_the_speed_table_differ_from_the_concl
             results.records.append(trial | {"point": row.figure.point, "data": {"ops_per_s": rate}})
     in_conclusion = conclusion.rows([row.line(results)])[0][2:5]
     assert headline._medians(results, row, (row.paxos, row.raft, row.etcd)) == in_conclusion == ["200", "500", "25"]
+
+
+def overwrites(rates, busy):
+    """Return results in which other programs disturbed the rounds that `busy` lists for each system."""
+    results, figure = Results({}), published.OVERWRITES.figure
+    for system, by_round in rates.items():
+        for repeat, rate in enumerate(by_round):
+            trial = {"scenario": figure.scenario, "system": system, "repeat": repeat}
+            results.records.append(trial | {"point": figure.point, "data": {"ops_per_s": rate}})
+            results.done.append(trial | {"other_cpu_share": 0.5 * (repeat in busy.get(system, ()))})
+    return results
+
+
+def test_the_readme_names_no_winner_against_a_disturbed_rival():
+    results = overwrites({published.PAXOS: [200] * 3, published.RAFT: [100] * 3, "etcd": [50] * 3}, {"etcd": [0]})
+    [cells], _ = headline._overview_rows(results, [published.OVERWRITES])
+    assert cells[2:] == ["ahead of Raft mode, undecided against etcd (disturbed rounds)", "200", "100", "50"]
+
+
+def test_disturbed_rounds_choose_neither_the_published_figures_nor_the_best_variant():
+    row = published.OVERWRITES
+    rates = {published.PAXOS: [200] * 7, published.RAFT: [1] * 4 + [200] * 3, "etcd": [100] * 7}
+    rates["etcd-leader"] = [1] * 4 + [400] * 3
+    results = overwrites(rates, dict.fromkeys((published.RAFT, "etcd-leader"), range(4)))
+    assert [each.outcome for each in row.line(results).against] == ["ties", "loses"]
+    assert headline._medians(results, row, (row.paxos, row.raft, row.etcd)) == ["200", "200", "400\N{DAGGER}"]
 
 
 def test_each_failed_trial_is_named_once_and_with_what_became_of_it():

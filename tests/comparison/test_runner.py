@@ -7,9 +7,11 @@ from click.testing import CliRunner
 
 from comparison import saved_run
 from comparison.__main__ import main, new_defaults
-from paxoskv.tools.compare import drift, machine, runner
+from comparison.systems import ALL as SYSTEMS
+from paxoskv.tools.compare import machine, runner
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.report import content
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Pace, Scenario
 from paxoskv.tools.compare.system import System
@@ -104,7 +106,15 @@ def test_a_trial_is_repeated_if_the_machine_changed_its_speed(run, monkeypatch, 
     scenario = Probe()
     found = run(scenario)
     assert (len(scenario.pids), len(found.records), len(found.done), found.complete) == (trials, 2, 2, True)
-    assert drift.describe(found).strip().endswith(words)
+    assert content.describe_drift(found).strip().endswith(words)
+
+
+def test_a_base_port_reaches_the_clusters_of_the_command(tmp_path, monkeypatch):
+    ranges = []
+    monkeypatch.setattr(Idle, "prepare", lambda _, layout: ranges.append(layout.ports))
+    monkeypatch.setitem(SYSTEMS, "etcd", Idle)
+    assert invoke(tmp_path, "--only etcd --scenario hot-key --quick --base-port 9000").exit_code == 0
+    assert ranges == [range(9001, 9051)]
 
 
 def test_a_failed_trial_is_reported_and_resume_repeats_only_that(run):

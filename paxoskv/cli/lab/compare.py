@@ -2,10 +2,12 @@
 
 import json
 import os
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Seconds, check_writable, json_option, make_console, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm, require_main_thread
@@ -14,12 +16,12 @@ from paxoskv.cli.params import ElectionTimeout, FilePath, Keyword
 from paxoskv.cli.reports import clear_reports
 from paxoskv.cli.streams import say
 from paxoskv.core.limits import Limits
-from paxoskv.tools.compare import runner, scenarios
+from paxoskv.tools.compare import runner, scenarios, series
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless, Raft, Spread
 from paxoskv.tools.compare.report import conclusion, content, page, terminal, verdict
 from paxoskv.tools.compare.results import Results
-from paxoskv.tools.compare.scenario import Pace
+from paxoskv.tools.compare.scenario import PORT_SPAN, Pace, Scenario
 
 _PARTIAL: Final = 1
 
@@ -45,7 +47,7 @@ _PARTIAL: Final = 1
     "--repeat",
     type=click.IntRange(1, 99),
     metavar="N",
-    help="Number of rounds. A verdict needs three.  [default: 3; 1 with --quick]",
+    help="Number of rounds. A verdict needs three undisturbed ones.  [default: 3; 1 with --quick]",
 )
 @click.option(
     "--duration", type=Seconds(0.1, 3600), metavar="SECONDS", help="Length of one sample.  [default: 3; 1 with --quick]"
@@ -62,6 +64,12 @@ _PARTIAL: Final = 1
     type=ElectionTimeout(),
     help="Raft mode's election timeout, from 50ms to 2s. Across regions it is at least the default.  [default: 400ms]",
 )
+@click.option(
+    "--base-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    help=f"Nodes listen on free ports from PORT+1 to PORT+{PORT_SPAN}.  [default: a free range]",
+)
 @workload_options
 @json_option("Print all samples and the verdict as JSON.")
 def compare(
@@ -73,6 +81,7 @@ def compare(
     duration: float | None,
     folder: Path,
     election_timeout: float | None,
+    base_port: int | None,
     as_json: bool,
     **options: Any,
 ) -> None:
@@ -84,7 +93,7 @@ def compare(
     table of when Paxos mode wins, ties and loses. Ctrl-C reports what has been measured.
 
     The workload options of `paxoskv bench` apply to the scenarios clients, throughput and more-nodes, which also vary
-    the number of clients.
+    the number of clients. An option that no chosen scenario uses is refused.
 
     \b
     Examples:
@@ -95,15 +104,23 @@ def compare(
     Exits with 1 if some trials failed, and with 3 if nothing was measured.
     """
     pace = Pace(duration or (1.0 if quick else Pace().seconds), quick)
+    chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]
+    _refuse_unused(options, chosen)
     workload = Load.of(plan_of([], pace.seconds, **options))
     _check_limits(workload)
     require_main_thread()
     clear_reports({"--html": html})
     make_folder(folder, "--dir")
-    chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]
     raft = Raft if election_timeout is None else Raft.with_election_timeout(election_timeout)
     plan = runner.Plan(
-        (Leaderless, Spread, raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
+        (Leaderless, Spread, raft),
+        chosen,
+        repeat or pace.pick(3, 1),
+        pace,
+        folder,
+        workload,
+        reuses_clusters=quick,
+        base_port=base_port,
     )
     results = runner.new_results(plan, lambda text: say(text, err=True))
     try:
@@ -114,6 +131,21 @@ def compare(
         code = INTERRUPTED
     _report(results, html, as_json, details or bool(names))
     raise SystemExit(code)
+
+
+def _refuse_unused(workload_names: Collection[str], chosen: Sequence[Scenario]) -> None:
+    """Refuse a workload option that would have no effect. An environment variable may be meant for other commands."""
+    context = click.get_current_context()
+    for option in context.command.params:
+        name = option.name or ""
+        if name not in workload_names or context.get_parameter_source(name) is not ParameterSource.COMMANDLINE:
+            continue
+        users = [each for each in scenarios.ALL.values() if each.uses_workload and name not in each.ignored_options]
+        if not any(each in chosen for each in users):
+            raise click.UsageError(
+                f"no chosen scenario uses {'/'.join([*option.opts, *option.secondary_opts])}; leave it out, or add "
+                f"--scenario {' or '.join(each.name for each in users)}"
+            )
 
 
 def _check_limits(workload: Load) -> None:
@@ -132,7 +164,14 @@ def _report(results: Results, html: Path | None, as_json: bool, with_details: bo
             findings = [each._asdict() for each in verdict.findings(sections)]
             notes = {each.scenario.name: each.notes for each in sections}
             lines = [each.to_json() for each in conclusion.of_modes(results)]
-            added = {"conclusion": lines, "verdict": findings, "notes": notes, "warnings": content.warnings(results)}
+            added = {
+                "conclusion": lines,
+                "verdict": findings,
+                "notes": notes,
+                "warnings": content.warnings(results),
+                "disturbed": series.disturbed_trials(results),
+                "workload_scenarios": content.workload_scenarios(results),
+            }
             click.echo(json.dumps(results.to_json() | added))
         elif sections:
             terminal.render(make_console(), results, sections, with_details=with_details)

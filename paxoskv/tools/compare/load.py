@@ -74,7 +74,7 @@ class Load:
         mix = " and ".join(f"{100 * share:g}% {name}" for share, name in shares if share)
         keys = "one key" if self.distribution == "one-key" else f"{self.keys:,} keys ({self.distribution})"
         changes = {
-            f"at a fixed {self.rate:,.0f} per second, which shows latency and not capacity": self.rate,
+            f"at a fixed {self.rate:,.10g} per second, which shows latency and not capacity": self.rate,
             "without preloading, so reads may find no key": not self.fill,
             f"from {self.processes} processes instead of one": self.processes > 1,
         }

@@ -18,7 +18,7 @@ from paxoskv.server import config
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.system import Layout, Shard, System
-from paxoskv.tools.local.launcher import free_ports, own_python
+from paxoskv.tools.local.launcher import own_python
 
 _ROUTING_ATTEMPTS: Final = 10
 _STATUS_S_MAX: Final = 2.0
@@ -51,7 +51,7 @@ class Mode(System):
 
     def prepare(self, layout: Layout) -> None:
         count = len(layout.folders)
-        ports = free_ports(2 * count)
+        ports = layout.free_ports(2 * count)
         self._clients, self._peers = ports[:count], ports[count:]
         self._config = layout.folders[0].parent / f"{self.name}.toml"
         nodes = [
@@ -93,7 +93,7 @@ class Mode(System):
             if self.layout.links is not None and peer != number:
                 relay = self.layout.links.between(number, peer, port)
                 command += ["--peer-route", f"127.0.0.1:{port}", f"127.0.0.1:{relay}"]
-        # Other addresses than loopback's are those of a private network, and no earlier cluster has had these ports.
+        # Other addresses than loopback's are those of a private network, and no running cluster has these ports.
         return command, {"PAXOSKV_INSECURE": "1", "PAXOSKV_FOUND_AT_ONCE": "1", **self.environment}
 
     def is_serving(self, number: int) -> bool:

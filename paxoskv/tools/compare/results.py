@@ -110,5 +110,10 @@ class Results:
         return str(self.about["systems"][system]["title"])
 
 
+def name_trial(scenario: str, system: str, repeat: int) -> str:
+    """Return a trial's name in `Results.skipped`."""
+    return f"{scenario}, {system}, round {repeat + 1}"
+
+
 def _trial_of(entry: dict[str, Any]) -> tuple[str, str, int]:
     return entry["scenario"], entry["system"], entry["repeat"]

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from paxoskv.tools.compare import drift, interference, machine
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
-from paxoskv.tools.compare.results import Point, Results
+from paxoskv.tools.compare.results import Point, Results, name_trial
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
 from paxoskv.tools.compare.system import System
 from paxoskv.tools.compare.tables import count_of
@@ -55,6 +55,8 @@ class Plan:
     """Saves start-up time, but lets one trial's data affect the next."""
     parts: Sequence[Part] = ()
     """If there are any, only these are measured, each for its own number of rounds."""
+    base_port: int | None = None
+    """The nodes listen on the ports that follow this one. None means any free ports."""
 
     def points(self, scenario: Scenario, system: type[System], repeat: int) -> list[Point]:
         """Return the selectors of a trial's samples, or nothing if the plan has no such trial."""
@@ -89,11 +91,6 @@ class ScheduledTrial(NamedTuple):
 
     def __str__(self) -> str:
         return name_trial(self.scenario.name, self.system.name, self.repeat)
-
-
-def name_trial(scenario: str, system: str, repeat: int) -> str:
-    """Return a trial's name in `Results.skipped`."""
-    return f"{scenario}, {system}, round {repeat + 1}"
 
 
 def schedule(plan: Plan, results: Results) -> list[ScheduledTrial]:
@@ -205,7 +202,10 @@ def _run_trial(
         with ExitStack() as stack:
             folder = _temporary_folder(stack, warm.folder)
             stack.callback(system.stop)
-            trial = Trial(system, folder, plan.pace, plan.workload, show_progress, record, stack, warm, points)
+            workload = plan.workload if step.scenario.uses_workload else _WORKLOAD
+            trial = Trial(
+                system, folder, plan.pace, workload, show_progress, record, stack, warm, points, plan.base_port
+            )
             step.scenario.run(trial)
         seconds = time.monotonic() - began
         share = interference.share_since(other_cpu_s, seconds)

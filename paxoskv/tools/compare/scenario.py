@@ -17,6 +17,8 @@ from paxoskv.tools.compare.system import Layout, System, node_folders
 from paxoskv.tools.compare.tables import Table
 
 _LONG_WARMUP_S: Final = 10.0
+PORT_SPAN: Final = 100
+"""With a base port, all nodes listen within this distance above it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,7 @@ class Trial:
     folder: Path
     pace: Pace
     workload: Load
-    """The user's workload, for the scenarios that do not define their own."""
+    """The user's workload if the scenario uses it, and otherwise the default."""
     show: Callable[[str], None]
     """Reports progress."""
     record: Callable[[Point, dict[str, Any]], None]
@@ -59,6 +61,7 @@ class Trial:
     warm_clusters: WarmClusters
     points: Sequence[Point] = ({},)
     """Only samples that have all the parameters of one of these are wanted."""
+    base_port: int | None = None
 
     def wants(self, point: Point) -> bool:
         """Whether to measure this sample."""
@@ -68,10 +71,15 @@ class Trial:
         """Create directories for `count` nodes, or for as many as the system supports."""
         return node_folders(Path(tempfile.mkdtemp(dir=parent or self.folder)), min(count, self.system.nodes_max))
 
-    def start(self, layout: Layout | None = None) -> None:
-        """Replace the cluster with a new one, by default of three nodes."""
+    def start(self, layout: Layout | None = None, *, is_kept: bool = False) -> None:
+        """Replace the cluster with a new one, by default of three nodes. `is_kept` means that it outlives the trial."""
         self.system.stop()
-        self.system.start(layout or Layout(self.folders()))
+        layout = layout or Layout(self.folders())
+        if self.base_port is not None:
+            # Kept clusters have the upper half to themselves, because an idle node need not hold all its ports.
+            first = self.base_port + 1 + (PORT_SPAN // 2 if is_kept else 0)
+            layout = replace(layout, ports=range(first, first + PORT_SPAN // 2))
+        self.system.start(layout)
 
     def start_linked(self, delays: Delays, round_trip_s: float) -> None:
         """Start a cluster whose peer traffic is delayed."""
@@ -96,7 +104,7 @@ class Trial:
         else:
             self.system = kind()
             shared.stack.callback(self.system.stop)
-            self.start(Layout(self.folders(parent=shared.folder)))
+            self.start(Layout(self.folders(parent=shared.folder)), is_kept=True)
             if kind.warmup_s >= _LONG_WARMUP_S:
                 self.warm_up(Load(fill=True, read_ratio=0.25))
             shared.running[kind.name] = self.system
@@ -130,6 +138,10 @@ class Scenario(ABC):
     samples: ClassVar[tuple[int, int]]
     """Samples in a trial of a full and of a quick run. With `other_s`, this estimates its duration."""
     other_s: ClassVar[tuple[float, float]]
+    uses_workload: ClassVar[bool] = False
+    """Whether it measures the user's workload, and not a load of its own."""
+    ignored_options: ClassVar[frozenset[str]] = frozenset()
+    """The workload options that have no effect on it although it uses the workload, by parameter name."""
     needs_replicas: ClassVar[bool] = False
     needs_open_loop: ClassVar[bool] = False
     attempts_max: ClassVar[int] = drift.ATTEMPTS_MAX

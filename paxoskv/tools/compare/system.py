@@ -1,6 +1,8 @@
 """The interface of a benchmarked system, and the process handling that all of them share."""
 
+import contextlib
 import signal
+import socket
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -13,6 +15,7 @@ from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.links import Links
 from paxoskv.tools.compare.load import Load, LoadFailed, LoadProcess, Measurement
 from paxoskv.tools.compare.processes import Missing, Usage
+from paxoskv.tools.local import launcher
 
 _READY_S_MAX: Final = 60.0
 
@@ -35,6 +38,26 @@ class Layout:
     """The number of zones over which a sharded cluster's nodes are divided in order, as over hosts. 0 means none."""
     addresses: Mapping[int, str] = field(default_factory=dict)
     """The IP addresses of nodes that have a host of their own. Only paxoskv and etcd support this."""
+    ports: range | None = None
+    """The ports on which the nodes may listen. None means any."""
+
+    def free_ports(self, count: int) -> list[int]:
+        """Return ports that are currently free. Raises Missing or OSError."""
+        if self.ports is None:
+            return launcher.free_ports(count)
+        found = []
+        for port in self.ports:
+            with contextlib.suppress(OSError), socket.socket() as probe:
+                # The closed connections of the previous cluster do not keep a node from listening.
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind((processes.LOOPBACK, port))
+                found.append(port)
+            if len(found) == count:
+                return found
+        raise Missing(
+            f"the cluster needs {count} ports from {self.ports[0]} to {self.ports[-1]}, and {len(found)} can be used; "
+            "choose another --base-port"
+        )
 
     def address(self, number: int) -> str:
         """Return the IP address on which a node listens."""

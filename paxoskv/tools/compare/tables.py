@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
 from paxoskv.tools.compare.results import Point, Results
+from paxoskv.tools.compare.series import Series
 
 
 class Column(NamedTuple):
@@ -59,7 +60,7 @@ class Row(NamedTuple):
     system: str
     title: str
     cells: list[Cell | None]
-    by_round: list[dict[int, float]]
+    series: list[Series]
     """The figures behind each cell."""
 
 
@@ -88,7 +89,7 @@ def fill(results: Results, scenario: str, table: Table) -> FilledTable:
             system,
             results.title(system),
             [cell(system, column) for column in columns],
-            [results.by_round(scenario, system, column.figure, **column.point) for column in columns],
+            [Series.of(results, scenario, system, column.figure, **column.point) for column in columns],
         )
         for system in systems
     ]

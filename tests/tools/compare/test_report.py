@@ -11,6 +11,7 @@ from paxoskv.tools.compare import runner, scenarios
 from paxoskv.tools.compare.report import conclusion, content, page, svg, terminal, verdict
 from paxoskv.tools.compare.scenario import Pace
 from paxoskv.tools.compare.scenarios.failure import measure_outage
+from paxoskv.tools.compare.series import Series
 from paxoskv.tools.compare.tables import Cell
 
 WRITES = {"mix": "writes", "connections": "shared", "clients": 16}
@@ -99,7 +100,14 @@ def test_the_interval_is_that_of_the_sign_test(count, dropped):
     ],
 )
 def test_more_rounds_decide_what_outliers_left_open(paxos, outcome):
-    assert verdict.compare(dict(enumerate(paxos)), dict.fromkeys(range(8), 100), "higher").outcome == outcome
+    rival = Series(dict.fromkeys(range(8), 100))
+    assert verdict.compare(Series(dict(enumerate(paxos))), rival, "higher").outcome == outcome
+
+
+def test_the_samples_of_an_interrupted_trial_name_no_winner(results):
+    results.skipped = ["clients, raft, round 3"]
+    [finding] = verdict.findings(add(results, "clients", WRITES, "ops_per_s", [200] * 3, [100] * 3))
+    assert (finding.paxos, finding.winner, finding.undisturbed_rounds) == (200, None, 2)
 
 
 def test_the_json_keeps_the_plain_ratio_beside_the_advantage(results):
@@ -152,7 +160,10 @@ def test_a_run_without_a_conclusion_prints_its_tables_and_one_round_names_no_win
 )
 def test_the_text_and_the_page_warn_of_a_busy_machine(results, before, during, words):
     results.about["machine"]["other_cpu_share"] = before
-    results.done = [{"other_cpu_share": during}, {"other_cpu_share": 0.0}]
+    results.done = [
+        {"scenario": "clients", "system": "raft", "repeat": repeat, "other_cpu_share": share}
+        for repeat, share in enumerate([during, 0.0])
+    ]
     sections = add(results, "clients", WRITES, "ops_per_s", [1, 2], [1, 2])
     console = Console(file=io.StringIO(), width=10_000)
     terminal.render(console, results, sections)

@@ -5,14 +5,15 @@ with Paxos mode except the consensus engine. `paxoskv compare` and the published
 """
 
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, Literal, NamedTuple
 
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.report import verdict
 from paxoskv.tools.compare.results import Point, Results
-from paxoskv.tools.compare.scenarios import hot_key, throttled
+from paxoskv.tools.compare.scenarios import hot_key, throttled, throughput
 from paxoskv.tools.compare.scenarios.failure import RESOLUTION_MS
+from paxoskv.tools.compare.series import ROUNDS_MIN, Series
 from paxoskv.tools.compare.tables import count_of, format_number
 
 TITLE: Final = "When per-key Paxos wins"
@@ -40,16 +41,16 @@ class Figure(NamedTuple):
         medians = {
             name: statistics.median(values)
             for name in variants
-            if (values := results.values(self.scenario, name, self.key, **self.point))
+            if (values := Series.of(results, self.scenario, name, self.key, **self.point).values())
         }
         return (max if self.better == "higher" else min)(medians, key=medians.__getitem__, default=None)
 
-    def by_round(self, results: Results, variants: Sequence[str]) -> dict[int, float]:
+    def series(self, results: Results, variants: Sequence[str]) -> Series:
         """Return the figures of the best variant."""
         name = self.best(results, variants)
-        return {} if name is None else results.by_round(self.scenario, name, self.key, **self.point)
+        return Series({}) if name is None else Series.of(results, self.scenario, name, self.key, **self.point)
 
-    def compare(self, paxos: Mapping[int, float], rival: Mapping[int, float]) -> verdict.Comparison | None:
+    def compare(self, paxos: Series, rival: Series) -> verdict.Comparison | None:
         """Compare two systems' figures by round."""
         return verdict.compare(paxos, rival, self.better, RESOLUTION_MS if self.key == "nobody_ms" else 0.0)
 
@@ -62,9 +63,7 @@ class Line(NamedTuple):
     against: Sequence[verdict.Comparison | None]
 
     @classmethod
-    def of(
-        cls, figure: Figure, paxos: Mapping[int, float], rivals: Sequence[Mapping[int, float]], group: str = ""
-    ) -> Line | None:
+    def of(cls, figure: Figure, paxos: Series, rivals: Sequence[Series], group: str = "") -> Line | None:
         """Returns None unless Paxos mode and the first rival were both measured."""
         against = [figure.compare(paxos, each) for each in rivals]
         return cls(group or against[0].outcome, figure.title, against) if against[0] else None
@@ -79,7 +78,7 @@ class Line(NamedTuple):
         """Return an entry of `conclusion` in `paxoskv compare --json`."""
         main = self.main
         figures = {"paxos": main.paxos, "raft": main.rival, "advantage": main.advantage and main.advantage._asdict()}
-        return {"outcome": self.group, "when": self.title, **figures}
+        return {"outcome": self.group, "when": self.title, **figures, "undisturbed_rounds": main.undisturbed_rounds}
 
 
 FROZEN: Final = Figure("A node freezes: outage, ms", "failure", {"fault": "pause"}, "nobody_ms")
@@ -95,18 +94,28 @@ _TRANSACTIONS: Final = Figure("Two-key transactions per second", "transfer", {"o
 
 def of_modes(results: Results) -> list[Line]:
     """Return the lines for which `paxoskv compare` has measured both modes."""
-    load = results.workload
-    busy = Figure(
-        f"{count_of(load.clients, 'call')} at a time: {load.mix}/s",
-        "clients",
-        {"mix": load.mix, "clients": load.clients, "connections": "shared"},
-    )
-    single = ONE_CALL._replace(point=ONE_CALL.point | {"mix": load.mix})
+    single = ONE_CALL._replace(point=ONE_CALL.point | {"mix": results.workload.mix})
     lines = [
-        Line.of(each, each.by_round(results, [Leaderless.name]), [each.by_round(results, [Raft.name])])
-        for each in (FROZEN, THROTTLED, KILLED, OWN_KEYS, single, busy, _TRANSACTIONS, ONE_KEY)
+        Line.of(each, each.series(results, [Leaderless.name]), [each.series(results, [Raft.name])])
+        for each in (FROZEN, THROTTLED, KILLED, OWN_KEYS, single, *_workload_figures(results), _TRANSACTIONS, ONE_KEY)
     ]
     return [each for each in (*lines, scale_out(results, [Leaderless.name], [Raft.name])) if each]
+
+
+def _workload_figures(results: Results) -> list[Figure]:
+    """Return the figures of the user's workload: from the client library, or else from the load generator."""
+    load = results.workload
+    scenario, point, source = "clients", throughput.point_of(load) | {"connections": "shared"}, ""
+    if not results.systems(scenario):
+        scenario, point, source = "throughput", throughput.point_of(load), ", load generator"
+    if not load.rate:
+        return [Figure(f"{count_of(load.clients, 'call')} at a time{source}: {load.mix}/s", scenario, point)]
+    # The p99 covers only successful calls, so alone it would favour a mode that refuses part of the load.
+    offered = f"{load.rate:,.10g} {load.mix}/s offered{source}"
+    return [
+        Figure(f"{offered}: p99, ms", scenario, point, "p99_ms"),
+        Figure(f"{offered}: completed/s", scenario, point),
+    ]
 
 
 def scale_out(results: Results, paxos: Sequence[str], raft: Sequence[str]) -> Line | None:
@@ -121,7 +130,7 @@ def scale_out(results: Results, paxos: Sequence[str], raft: Sequence[str]) -> Li
     separate = Figure(title, "more-nodes", {"nodes": 3}, "separate_ops_per_s")
     if results.workload.rate:  # A fixed rate does not show capacity.
         return None
-    return Line.of(sharded, sharded.by_round(results, paxos), [separate.by_round(results, raft)], NOT_THE_CAUSE)
+    return Line.of(sharded, sharded.series(results, paxos), [separate.series(results, raft)], NOT_THE_CAUSE)
 
 
 def rows(lines: Sequence[Line]) -> list[list[str]]:
@@ -146,8 +155,8 @@ def _advantage(comparison: verdict.Comparison | None, group: str) -> str:
     if comparison is None:
         return ""
     parts = [verdict.format_ratio(comparison.advantage.median)] if comparison.advantage else []
-    if comparison.outcome != group:
-        parts.append(comparison.outcome)
+    if comparison.label != group:
+        parts.append(comparison.label)
     return ", ".join(parts)
 
 
@@ -159,8 +168,10 @@ def explain(results: Results, lines: Sequence[Line]) -> str:
         text += " Each column is a median over the rounds, so the advantage can differ from the ratio of the figures."
     if not all(each.main.advantage for each in lines):
         text += " A line has no advantage if a figure was zero in some round."
-    if max(each.main.rounds for each in lines) < verdict.ROUNDS_MIN:
+    if max(each.main.rounds for each in lines) < ROUNDS_MIN:
         return f"{text} {verdict.TOO_FEW_ROUNDS}"
+    if any(each.main.is_disturbed for each in lines):
+        return f"{text} {verdict.DISTURBED}"
     return (
         f"{text} More rounds (`--repeat`) may decide the rest."
         if any(each.group == "undecided" for each in lines)

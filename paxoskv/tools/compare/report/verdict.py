@@ -1,16 +1,19 @@
 """Decides where Paxos mode wins, from its ratio to another system within each round.
 
 A machine's speed drifts, so two systems' ranges can overlap although one is ahead in every round. The systems of a
-round run one after the other, so their ratio cancels much of that drift.
+round run one after the other, so their ratio cancels much of that drift. A round in which either system's trial
+was disturbed decides nothing (see `series`).
 """
 
 import math
 import statistics
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.report.content import Section
+from paxoskv.tools.compare.series import ROUNDS_MIN, Series
 from paxoskv.tools.compare.tables import Cell, format_number
 
 _MARGIN: Final = 1.1
@@ -18,12 +21,16 @@ _MARGIN: Final = 1.1
 _TIE_MARGIN: Final = 1.25
 """A tie is claimed only if the rounds rule out an advantage of this size."""
 _CONFIDENCE: Final = 0.9
-ROUNDS_MIN: Final = 3
 # Fewer rounds give no interval with that confidence, so each of them must be beyond the margin.
 _ROUNDS_FOR_MEDIAN: Final = 5
 ADVANTAGE: Final = (
     "The advantage is how many times better Paxos mode did than the other system in the same round, so above 1 always "
     "favours Paxos mode."
+)
+DISTURBED: Final = (
+    "A round is left out if either system's trial was disturbed: by other programs, by a change in the machine's "
+    f"speed, or by ending early. If that leaves fewer than {ROUNDS_MIN}, the figures are those of all rounds, and are "
+    "marked as disturbed."
 )
 RULE: Final = (
     f"{ADVANTAGE} It is the median over the rounds, with a {_CONFIDENCE:.0%} confidence interval (sign test) in "
@@ -31,7 +38,7 @@ RULE: Final = (
     f"1. It ties if the median is within that factor and the interval within {_TIE_MARGIN:g}, or if the differences "
     f"are within the measurement's resolution. With fewer than {_ROUNDS_FOR_MEDIAN} rounds, the interval is their "
     f"range, and a win or loss needs all of it beyond {_MARGIN:g}. Anything else is undecided, as are fewer than "
-    f"{ROUNDS_MIN} rounds."
+    f"{ROUNDS_MIN} rounds. {DISTURBED}"
 )
 TOO_FEW_ROUNDS: Final = (
     f"Fewer than {ROUNDS_MIN} rounds cannot tell a difference from noise, so these figures name no winner. "
@@ -61,16 +68,27 @@ class Interval(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """One figure of Paxos mode and of a rival, over the rounds that measured both."""
+    """One figure of Paxos mode and of a rival, over the rounds that `Series.values` chooses."""
 
     paxos: float
     rival: float
     rounds: int
+    undisturbed_rounds: int
     ratio: Cell | None
     """Paxos mode's figure over the rival's. None if a figure was zero in some round."""
     advantage: Interval | None
     """The same ratio, inverted where lower is better."""
     outcome: Outcome
+
+    @property
+    def is_disturbed(self) -> bool:
+        """Whether enough rounds ran for a verdict, but too few of them were undisturbed."""
+        return self.undisturbed_rounds < ROUNDS_MIN <= self.rounds
+
+    @property
+    def label(self) -> str:
+        """The outcome, or the disturbance that prevents one."""
+        return "disturbed" if self.is_disturbed else self.outcome
 
     def __str__(self) -> str:
         if self.advantage is None:
@@ -78,7 +96,7 @@ class Comparison(NamedTuple):
         else:
             median, low, high = map(format_ratio, self.advantage)
             text = median if low == high else f"{median} ({low}\N{EN DASH}{high})"
-        return text if self.rounds == 1 else f"{text}, {self.outcome}"
+        return text if self.rounds == 1 else f"{text}, {self.label}"
 
 
 def format_ratio(ratio: float) -> str:
@@ -89,10 +107,10 @@ def format_ratio(ratio: float) -> str:
 
 
 def compare(
-    paxos: Mapping[int, float], rival: Mapping[int, float], better: Literal["higher", "lower"], resolution: float = 0.0
+    paxos: Series, rival: Series, better: Literal["higher", "lower"], resolution: float = 0.0
 ) -> Comparison | None:
     """Compare two systems' figures by round. Returns None if no round has both."""
-    pairs = [(value, rival[repeat]) for repeat, value in paxos.items() if repeat in rival]
+    pairs = list(zip(paxos.values(rival), rival.values(paxos), strict=True))
     if not pairs:
         return None
     # In each of these, the first figure is the higher one if Paxos mode did better.
@@ -101,13 +119,15 @@ def compare(
     differences = Interval.of([first - second for first, second in oriented])
     has_zero = not all(map(all, pairs))
     our_median, their_median = map(statistics.median, zip(*pairs, strict=True))
+    undisturbed = len(paxos.undisturbed_rounds(rival))
     return Comparison(
         our_median,
         their_median,
         len(pairs),
+        undisturbed,
         None if has_zero else Cell.of([ours / theirs for ours, theirs in pairs]),
         None if has_zero else factors,
-        _decide(factors, differences, resolution, len(pairs)),
+        _decide(factors, differences, resolution, undisturbed),
     )
 
 
@@ -140,11 +160,11 @@ def _cases(sections: Iterable[Section], paxos: str, rivals: Iterable[str]) -> It
             if table.better is None:
                 continue
             for index, column in enumerate(table.columns):
-                figures = {row.system: row.by_round[index] for row in rows}
+                figures = defaultdict(lambda: Series({}), {row.system: row.series[index] for row in rows})
                 against = {
                     name: found
                     for name in rivals
-                    if (found := compare(figures.get(paxos, {}), figures.get(name, {}), table.better, table.resolution))
+                    if (found := compare(figures[paxos], figures[name], table.better, table.resolution))
                 }
                 if against:
                     yield _Case(section.scenario.title, table.title, column.label, against)
@@ -162,6 +182,7 @@ class Finding(NamedTuple):
     outcome: Outcome
     ratio: dict[str, float] | None
     advantage: dict[str, float] | None
+    undisturbed_rounds: int
 
 
 def findings(sections: Iterable[Section]) -> list[Finding]:
@@ -171,7 +192,20 @@ def findings(sections: Iterable[Section]) -> list[Finding]:
         each = against[Raft.name]
         winner = {"wins": Leaderless.mode, "loses": Raft.mode}.get(each.outcome)
         ratio, advantage = (part._asdict() if part else None for part in (each.ratio, each.advantage))
-        found.append(Finding(scenario, figure, label, each.paxos, each.rival, winner, each.outcome, ratio, advantage))
+        found.append(
+            Finding(
+                scenario,
+                figure,
+                label,
+                each.paxos,
+                each.rival,
+                winner,
+                each.outcome,
+                ratio,
+                advantage,
+                each.undisturbed_rounds,
+            )
+        )
     return found
 
 

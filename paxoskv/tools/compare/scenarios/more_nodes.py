@@ -44,7 +44,8 @@ class MoreNodes(Scenario):
         "single log goes to every node, so its whole cluster is one shard. Figures per CPU second need Linux."
     )
     samples, other_s = (6, 6), (17.0, 14.0)
-    needs_replicas = True
+    needs_replicas = uses_workload = True
+    ignored_options = frozenset({"clients"})
 
     def __init__(self, sizes: tuple[int, ...] = (3, 6, 9)) -> None:
         self._sizes = sizes
@@ -87,6 +88,9 @@ class MoreNodes(Scenario):
         if not self._having(results, _MEASURED):
             title = f"{mix.capitalize()} per second on this machine, all shards loaded"
             found.append(Table(title, columns("ops_per_s"), None, "higher"))
+        if results.workload.rate:  # A fixed rate does not show capacity, so only latency decides.
+            latency = Table("p99 latency in ms, all shards loaded", columns("p99_ms"), None, "lower")
+            return [*(replace(each, better=None) for each in found), latency]
         return found
 
     def notes(self, results: Results) -> list[str]:

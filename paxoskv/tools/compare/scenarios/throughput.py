@@ -20,6 +20,8 @@ class PublicClient(Scenario):
         "flight. Tasks share one client object and its connections."
     )
     samples, other_s = (5, 3), (5.0, 2.0)
+    uses_workload = True
+    ignored_options = frozenset({"route"})
 
     def __init__(self, smaller_counts: tuple[int, ...] = (1, 16)) -> None:
         """`smaller_counts` are numbers of clients to measure besides the workload's own."""
@@ -30,10 +32,10 @@ class PublicClient(Scenario):
         load = replace(trial.workload, driver="client")
         counts = tuple(min(count, load.clients) for count in self._smaller_counts)
         for each in _sweep(load, counts, trial.pace.quick):
-            trial.sample(_point(each) | {"connections": "shared"}, each)
+            trial.sample(point_of(each) | {"connections": "shared"}, each)
         if not trial.pace.quick and "client-each" not in trial.system.lacks:
             load = replace(load, driver="client-each", clients=min(load.clients, _CLIENT_OBJECTS_MAX))
-            trial.sample(_point(load) | {"connections": "own"}, load)
+            trial.sample(point_of(load) | {"connections": "own"}, load)
 
     def tables(self, results: Results) -> list[Table]:
         mix = results.workload.mix
@@ -66,12 +68,13 @@ class ServerCapacity(Scenario):
         "the client library, so these figures show what the nodes can do, not what one application process gets."
     )
     samples, other_s = (3, 1), (3.0, 2.0)
+    uses_workload = True
 
     def run(self, trial: Trial) -> None:
         load = trial.workload
         trial.start_warm(load)
         for each in _sweep(load, () if trial.pace.quick else (min(4 * load.clients, 1000),), trial.pace.quick):
-            trial.sample(_point(each), each)
+            trial.sample(point_of(each), each)
 
     def tables(self, results: Results) -> list[Table]:
         def columns(figure: str) -> list[Column]:
@@ -80,7 +83,7 @@ class ServerCapacity(Scenario):
 
         return [
             Table("Operations per second", columns("ops_per_s"), "bars", "higher"),
-            Table("p99 latency in ms", columns("p99_ms")),
+            Table("p99 latency in ms", columns("p99_ms"), None, "lower" if results.workload.rate else None),
             Table("CPU microseconds per operation, over all nodes", columns("server_cpu_us")),
         ]
 
@@ -92,7 +95,8 @@ def _sweep(load: Load, other_counts: tuple[int, ...], is_quick: bool) -> list[Lo
     return loads if is_quick or load.mix != "writes" else [*loads, replace(load, read_ratio=1.0)]
 
 
-def _point(load: Load) -> Point:
+def point_of(load: Load) -> Point:
+    """Return the parameters under which a load is recorded. An open loop has 0 clients."""
     return {"mix": load.mix, "clients": 0 if load.rate else load.clients}
 
 
