@@ -70,6 +70,7 @@ class Report(Struct, frozen=True):
     """The members to which it reports no live link, each with the reason if that is known."""
     clock_offset_s: float | None = None
     is_time_unknown: bool = False
+    """It has not known the cluster time for longer than it takes to get new readings."""
     is_voting_joiner: bool = False
     """The move that adds it is unfinished. Its vote can complete a quorum, but it adds no fault tolerance yet."""
     is_indirect: bool = False

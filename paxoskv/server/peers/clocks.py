@@ -14,6 +14,8 @@ from paxoskv.wire.net.machine import Machine
 
 # How long to wait for readings after requesting them.
 _ANSWER_MS_MAX: Final = 2000
+# A longer time between two checks means that this node was frozen, and could not have learned the time.
+_CHECK_GAP_MS_MAX: Final = 750
 _READ_MS_MAX: Final = 1.0
 _READ_ATTEMPTS: Final = 3
 _REMEDY: Final = "synchronize the clocks, for example with NTP"
@@ -48,6 +50,9 @@ class Clocks:
         self._answers_due_at = inf
         self._wrong: set[int] = set()
         self._logged_unknown = False
+        self._checked_at = now
+        self._unknown_ms: dict[int, float] = {}
+        """For each member that did not know the time at the last check, how long that had lasted."""
 
     def start(self) -> None:
         """Begin to count the members' clocks. Call this once the node has recovered its newest map."""
@@ -81,13 +86,22 @@ class Clocks:
         return None if error_ms is None else round(error_ms) / 1000
 
     def is_unknown_to(self, node: int) -> bool:
-        """Whether a member reports that it does not know the time."""
-        return self._time.is_unknown_to(node)
+        """Whether a member has not known the time for so long that new readings would have settled it.
+
+        Every node is briefly without the time after a start, a freeze or a loss of quorum, however right the clocks
+        are. So this is for reports only: `knows_time` decides whether a TTL is accepted.
+        """
+        return self._time.is_unknown_to(node) and self._unknown_ms.get(node, 0) >= _ANSWER_MS_MAX
 
     def status(self) -> dict[str, Any]:
         """Return the `clock` object of the node's status."""
         known = self.knows_time()
-        return {"known": known, "time_ms": self.time_ms() if known else None, "offset_s": self.offset_s(self._host.id)}
+        return {
+            "known": known,
+            "stays_unknown": self.is_unknown_to(self._host.id),
+            "time_ms": self.time_ms() if known else None,
+            "offset_s": self.offset_s(self._host.id),
+        }
 
     # Heartbeats.
 
@@ -106,8 +120,15 @@ class Clocks:
 
     def check(self, has_quorum: bool) -> None:
         """Update the estimate, and log changes in the state of the clocks. Call this periodically."""
-        self._observe()
+        now, _ = self._observe()
         log, members = self._host.log, self._host.cluster_map.ids
+        elapsed_ms, self._checked_at = min(now - self._checked_at, _CHECK_GAP_MS_MAX), now
+        # Without a quorum the readings are missing, which says nothing about the clocks.
+        self._unknown_ms = {
+            node: self._unknown_ms[node] + elapsed_ms if node in self._unknown_ms else 0
+            for node in members
+            if has_quorum and self._time.is_unknown_to(node)
+        }
         if self._time.is_known and self._logged_unknown:
             self._logged_unknown = False
             log.info("time known")

@@ -60,7 +60,7 @@ def test_a_step_has_no_effect_and_is_logged_once_and_a_pause_is_not():
     assert clocks.expiry_ms() == 5_162_000
     assert clocks.awaits_time()
     host.run(clocks, 3)
-    assert clocks.status() == {"known": True, "time_ms": 5_165_000, "offset_s": 60}
+    assert clocks.status() == {"known": True, "stays_unknown": False, "time_ms": 5_165_000, "offset_s": 60}
     assert clocks.expiry_ms() == 5_165_000
     host.error_s = 0
     host.run(clocks, 1)
