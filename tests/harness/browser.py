@@ -102,10 +102,10 @@ class Page:
         points = [{"x": x, "y": y, "id": number} for number, (x, y) in enumerate(fingers)]
         self.call("Input.dispatchTouchEvent", type=kind if fingers else "touchEnd", touchPoints=points)
 
-    def key(self, key: str) -> None:
+    def key(self, key: str, shift: bool = False) -> None:
         """Press a key."""
         text = {"text": key} if len(key) == 1 else {}
-        self.call("Input.dispatchKeyEvent", type="keyDown", key=key, **text)
+        self.call("Input.dispatchKeyEvent", type="keyDown", key=key, modifiers=8 * shift, **text)
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key)
 
     def _receive(self) -> dict[str, Any]:

@@ -37,6 +37,8 @@ _SCRIPTS: Final = (
     "timeline.js",
     "page.js",
     "tip.js",
+    "query.js",
+    "search.js",
     "hands.js",
     "start.js",
 )
@@ -181,6 +183,7 @@ def _data(
         "outcomes": result.outcomes,
         "ways": result.ways,
         "time_unit": history.time_unit,
+        "number_unit": history.number_unit,
         "notation": history.notation,
         "kinds": KINDS,
         "outcome_names": OUTCOMES,

@@ -76,10 +76,16 @@ function onWheel(event) {
   const [sideways, down] = [event.deltaX * unit, event.deltaY * unit];
   if (!pinned) byId("tip").hidden = true;
   if (event.shiftKey || Math.abs(sideways) > Math.abs(down)) timeline.pan(sideways || down);
-  else if (event.altKey || (x < GUTTER && y > timeline.lanesTop)) {
-    timeline.scrollTo(timeline.scroll + down);
-    timeline.draw();
-  } else timeline.zoom(Math.exp(-down * (event.ctrlKey ? 0.01 : 0.0022)), Math.max(GUTTER, x));
+  else if (event.altKey || x < GUTTER) scrollLanes(down);
+  else timeline.zoom(Math.exp(-down * (event.ctrlKey ? 0.01 : 0.0022)), x);
+}
+
+// The column and the lanes scroll as one: the column first on the way down, and the lanes first on the way up.
+function scrollLanes(pixels) {
+  const target = timeline.scroll + pixels - (pixels > 0 ? scrollColumn(pixels) : 0);
+  timeline.scrollTo(target);
+  if (target < 0) scrollColumn(target);
+  timeline.draw();
 }
 
 function toViolation() {
@@ -98,14 +104,8 @@ const onTimeline = (act) => () => {
 const KEYS = {
   ArrowLeft: onTimeline(() => timeline.pan(-timeline.plot * 0.12)),
   ArrowRight: onTimeline(() => timeline.pan(timeline.plot * 0.12)),
-  ArrowUp: onTimeline(() => {
-    timeline.scrollTo(timeline.scroll - 60);
-    timeline.draw();
-  }),
-  ArrowDown: onTimeline(() => {
-    timeline.scrollTo(timeline.scroll + 60);
-    timeline.draw();
-  }),
+  ArrowUp: onTimeline(() => scrollLanes(-60)),
+  ArrowDown: onTimeline(() => scrollLanes(60)),
   "+": onTimeline(() => timeline.zoom(1.5)),
   "=": onTimeline(() => timeline.zoom(1.5)),
   "-": onTimeline(() => timeline.zoom(1 / 1.5)),
@@ -130,7 +130,8 @@ const HELP = [
   ["v", "the violation"],
   ["n and p", "the next and the previous key that is wrong"],
   ["j and k", "the next and the previous key of the list"],
-  ["/", "find a key"],
+  ["/", 'find a key, or operations: a kind, a value, "a whole value", client 3, line 12'],
+  ["Enter, Shift+Enter", "in the search box, the next and the previous match; ↑ and ↓ choose a key"],
   ["l", "a lane for each client, or fewer lanes"],
   ["t", "light or dark"],
   ["click or tap", "keep what is said of an operation; Esc closes it"],
@@ -147,14 +148,18 @@ function showHelp() {
 
 function onKeyDown(event) {
   if (event.ctrlKey || event.metaKey || event.altKey || byId("help").open) return;
-  if (event.target === byId("search")) {
-    if (event.key === "Escape") byId("timeline").focus();
-    if (event.key === "Enter" && listed.length) choose(listed[0]);
-    return;
-  }
-  if (event.target === byId("keys") && (event.key === "ArrowUp" || event.key === "ArrowDown")) {
+  if (event.isComposing) return;
+  if ([byId("keys"), byId("search")].includes(event.target) && (event.key === "ArrowUp" || event.key === "ArrowDown")) {
     event.preventDefault();
     stepThrough(listed, event.key === "ArrowUp" ? -1 : 1);
+    return;
+  }
+  if (event.target === byId("search")) {
+    if (event.key === "Escape") {
+      unpin();
+      byId("timeline").focus({ preventScroll: true });
+    }
+    if (event.key === "Enter") stepMatch(event.shiftKey ? -1 : 1);
     return;
   }
   const act = KEYS[event.key];
@@ -182,7 +187,9 @@ function listen() {
   document.addEventListener("keydown", onKeyDown);
   byId("keys").addEventListener("scroll", showKeys);
   new ResizeObserver(showKeys).observe(byId("keys"));
+  byId("search").title = SEARCH_HINT;
   byId("search").addEventListener("input", filterKeys);
+  byId("search").addEventListener("input", updateSearch);
   byId("theme").addEventListener("click", switchTheme);
   byId("help-button").addEventListener("click", KEYS["?"]);
   byId("next-wrong").addEventListener("click", () => stepWrong(1));

@@ -1,4 +1,4 @@
-"""The report for a `ModelHistory`: a page without scripts, with one table row and one time bar per operation."""
+"""The report for a `ModelHistory`: a page with one table row and one time bar per operation."""
 
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
@@ -9,7 +9,7 @@ from paxoskv.check.elements.accounting import describe_counts, names_by_fate
 from paxoskv.check.model.counterexample import Counterexample, ElementAnomaly, Step, by_start
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.models import property_of
-from paxoskv.check.report import document
+from paxoskv.check.report import document, row_search
 from paxoskv.check.report.key_prefix import common_prefix
 from paxoskv.check.sentences import count_of, name, printable, quote, when
 from paxoskv.check.verdict import KeyVerdict, Result
@@ -65,7 +65,7 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
         f"clients: {result.clients:,}",
         f"keys under {prefix.decode()}" if prefix else "",
     )
-    substitutions = document.parts(__package__, "model.css", ()) | {
+    substitutions = document.parts(__package__, "model.css", row_search.SCRIPTS) | {
         "title": _text(f"{headline}: {source}" if source else headline),
         "verdict": result.verdict.value,
         "headline": headline,
@@ -170,8 +170,20 @@ def _steps(rows: list[_Row]) -> str:
             f'<rect class="{kind}" x="{left}" width="{right - left}" height="1"/></svg>'
         )
         cells = "".join(f'<td class="{_COLUMNS[column][1]}">{_text(row[column])}</td>' for column in columns)
-        lines.append(f'<tr class="{style}">{cells}<td class="bar">{bar}</td></tr>')
+        lines.append(f'<tr class="{style}" {_searchable(step)}>{cells}<td class="bar">{bar}</td></tr>')
     return '<table class="steps">' + "\n".join(lines) + "</table>"
+
+
+def _searchable(step: Step) -> str:
+    operation = step.operation
+    state = "" if step.state is None else f"state after: {step.state}"
+    return row_search.attributes(
+        kind=operation.kind,
+        client=operation.client,
+        lines=(operation.number, *operation.lines),
+        call=step.call,
+        facts=(f"client {name(operation.client)}", step.lines, step.time, state),
+    )
 
 
 def _listing(title: str, headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

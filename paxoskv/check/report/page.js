@@ -58,25 +58,27 @@ report.keys.sort(
     VERDICT_ORDER.indexOf(left.verdict) - VERDICT_ORDER.indexOf(right.verdict) || naturally(left.text, right.text),
 );
 let listed = report.keys.map((key, index) => index);
+// The keys whose names contain the text in the search box.
+let named = [];
 let chosen = -1;
+// The operations of the chosen key, or null while they are being unpacked, and if the report lacks them.
+let chosenColumns = null;
 let onlyVerdict = null;
 const searchTexts = report.keys.map((key) => nameOfKey(key.name).toLowerCase());
 
 function filterKeys() {
   const wanted = byId("search").value.trim().toLowerCase();
-  listed = [];
-  report.keys.forEach((key, index) => {
-    if (onlyVerdict !== null && key.verdict !== onlyVerdict) return;
-    if (searchTexts[index].includes(wanted)) listed.push(index);
-  });
+  const eligible = report.keys.flatMap((key, index) => (onlyVerdict === null || key.verdict === onlyVerdict ? [index] : []));
+  named = eligible.filter((index) => searchTexts[index].includes(wanted));
+  // Text that names no key is a search for operations, in whichever key the user chooses.
+  listed = named.length ? named : eligible;
   byId("keys-space").style.height = `${listed.length * ROW_HEIGHT}px`;
   byId("keys").scrollTop = 0;
   const missing = report.keys_all - report.keys.length;
-  byId("keys-note").textContent = !listed.length
-    ? "No such key."
-    : missing
-      ? `The first ${count(report.keys.length)} of ${plural(report.keys_all, "key")} are listed.`
-      : "";
+  byId("keys-note").textContent = [
+    wanted && !named.length && report.keys.length > 1 ? "No key has such a name." : "",
+    missing ? `The first ${count(report.keys.length)} of ${plural(report.keys_all, "key")} are listed.` : "",
+  ].join(" ").trim();
   showKeys();
 }
 
@@ -127,7 +129,11 @@ function stepThrough(indices, by) {
   const at = indices.indexOf(chosen);
   const next = at < 0 ? (by > 0 ? 0 : indices.length - 1) : (at + by + indices.length) % indices.length;
   choose(indices[next]);
-  const place = listed.indexOf(indices[next]);
+  revealChosenKey();
+}
+
+function revealChosenKey() {
+  const place = listed.indexOf(chosen);
   if (place < 0) return;
   const list = byId("keys");
   const top = place * ROW_HEIGHT;
@@ -148,6 +154,8 @@ let witnessButtons = [];
 async function choose(index) {
   const key = report.keys[index];
   chosen = index;
+  chosenColumns = null;
+  updateSearch();
   unpin();
   showKeys();
   byId("key-name").textContent = nameOfKey(key.name, 200);
@@ -166,6 +174,9 @@ async function choose(index) {
     trouble(`The operations of this key cannot be unpacked: ${error.message ?? error}. Firefox 113, Chrome 80 and Safari 16.4 can.`);
   }
   if (chosen !== index) return;
+  chosenColumns = columns;
+  updateSearch();
+  byId("main").scrollTop = 0;
   const witness = witnessOf(key, columns);
   showWitness(witness);
   byId("empty").hidden = columns !== null;
@@ -182,6 +193,14 @@ async function choose(index) {
     "aria-label",
     `Timeline of ${plural(columns.length, "operation")} on key ${nameOfKey(key.name, 80)}`,
   );
+}
+
+// Scroll the column with the timeline or, in a narrow window, the page. Returns how far it moved.
+function scrollColumn(pixels) {
+  const scroller = getComputedStyle(byId("main")).overflowY === "auto" ? byId("main") : document.scrollingElement;
+  const before = scroller.scrollTop;
+  scroller.scrollTop += pixels;
+  return scroller.scrollTop - before;
 }
 
 function showFacts(key) {

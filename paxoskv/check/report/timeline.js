@@ -165,7 +165,8 @@ class Timeline extends View {
     }
     context.globalAlpha = 1;
     this.paintWitnessInLanes(gap);
-    this.paintHovered(gap);
+    if (this.hovered?.row !== undefined) this.paintOutline(this.hovered.row, gap, 1.5);
+    if (this.pinnedRow !== null) this.paintOutline(this.pinnedRow, gap, 2.5);
     context.fillStyle = theme.panel;
     context.fillRect(0, this.lanesTop, GUTTER, this.lanesHeight);
     context.fillRect(GUTTER + this.plot, this.lanesTop, MARGIN, this.lanesHeight);
@@ -257,14 +258,12 @@ class Timeline extends View {
     });
   }
 
-  paintHovered(gap) {
-    if (this.hovered === null || this.hovered.row === undefined) return;
+  paintOutline(row, gap, lineWidth) {
     const { context } = this;
-    const { row } = this.hovered;
     const [left, right] = this.extent(row);
     const y = this.lanesTop + this.laneOfRow[row] * this.laneHeight - this.scroll;
     context.strokeStyle = theme.ink;
-    context.lineWidth = 1.5;
+    context.lineWidth = lineWidth;
     context.strokeRect(left - 1, y + gap / 2 - 0.5, right - left + 2, this.laneHeight - gap + 1);
   }
 

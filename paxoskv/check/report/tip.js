@@ -38,7 +38,7 @@ function describeOperation(at, full) {
   else {
     parts.push(...row("answered", moment(operation.finish, unit), duration(operation.finish - operation.start, unit)));
   }
-  parts.push(...row("number", count(operation.number)));
+  parts.push(...row(report.number_unit, count(operation.number)));
   const head = make("h3", {}, kind);
   const place = timeline.witness.findIndex((one) => one.row === at);
   if (place >= 0) head.append(make("span", { className: "wrong", textContent: `${place + 1} of the violation` }));
@@ -95,6 +95,8 @@ function showTip(target, x, y, pin = false) {
   tip.className = pin ? "pinned" : "";
   tip.replaceChildren(...content);
   if (pin) {
+    timeline.pinnedRow = target.row ?? null;
+    timeline.draw();
     const close = make("button", { type: "button", textContent: "×", title: "Close (Esc)" });
     close.addEventListener("click", unpin);
     tip.querySelector("h3").append(close);
@@ -107,7 +109,24 @@ function showTip(target, x, y, pin = false) {
   for (const button of witnessButtons) button.classList.toggle("lit", button.row === target.row);
 }
 
+// Bring an operation into view, and pin its details beside it.
+function pinOperation(at) {
+  const y = timeline.center(at);
+  const canvas = byId("timeline");
+  const below = canvas.getBoundingClientRect().top + y + 2 * LANE_MAX - window.innerHeight;
+  const above = canvas.getBoundingClientRect().top + y - LANE_MAX - Math.max(0, byId("main").getBoundingClientRect().top);
+  scrollColumn(below > 0 ? below : Math.min(0, above));
+  const box = canvas.getBoundingClientRect();
+  const [left, right] = timeline.extent(at);
+  showTip({ row: at }, box.left + right, box.top + y, true);
+  // Without room on the right, the details would cover the operation.
+  const tip = byId("tip").getBoundingClientRect();
+  if (tip.left < box.left + right) byId("tip").style.left = `${Math.max(8, box.left + left - 16 - tip.width)}px`;
+}
+
 function unpin() {
   pinned = false;
+  timeline.pinnedRow = null;
+  timeline.draw();
   byId("tip").hidden = true;
 }

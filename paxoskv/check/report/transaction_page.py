@@ -1,4 +1,4 @@
-"""The report for a `TransactionHistory`: a page without scripts, with one section per anomaly."""
+"""The report for a `TransactionHistory`: a page with one section per anomaly."""
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from paxoskv.check.history import Fault
-from paxoskv.check.report import document
+from paxoskv.check.report import document, row_search
 from paxoskv.check.report.transaction_drawing import draw, legend, to_html
 from paxoskv.check.sentences import name, when
 from paxoskv.check.transactions.history import Transaction, TransactionHistory
 from paxoskv.check.transactions.result import Anomaly, TransactionResult
-from paxoskv.check.transactions.text import describe_interval, describe_weaker_level, label
+from paxoskv.check.transactions.text import describe_interval, describe_step, describe_weaker_level, label
 
 _TRANSACTIONS_MAX: Final = 1000
 """Maximum number of transactions shown for one anomaly."""
@@ -29,6 +29,8 @@ class _Bar(NamedTuple):
     start: float
     finish: float
     """Infinite if the interval is open-ended."""
+    attributes: str = ""
+    """What the search box needs to find a transaction."""
 
 
 def render(history: TransactionHistory, result: TransactionResult, source: str) -> str:
@@ -40,7 +42,7 @@ def render(history: TransactionHistory, result: TransactionResult, source: str) 
     for number, anomaly in enumerate(result.anomalies, 1):
         body = "\n".join(_anomaly(history, anomaly, _anchor(number)))
         sections.append(f'<section id="{_anchor(number)}">{body}</section>')
-    substitutions = document.parts(__package__, ("model.css", "transaction.css"), ()) | {
+    substitutions = document.parts(__package__, ("model.css", "transaction.css"), row_search.SCRIPTS) | {
         "title": to_html(f"{headline}: {source}" if source else headline),
         "verdict": result.verdict.value if result.confirmed or result.anomalies else "unknown",
         "headline": to_html(headline),
@@ -139,7 +141,15 @@ def _timeline(history: TransactionHistory, transactions: Iterable[Transaction]) 
 def _transaction_bar(transaction: Transaction, unit: str) -> _Bar:
     finish = math.inf if transaction.outcome == "unknown" or transaction.finish is None else transaction.finish
     title = f"{label(transaction)} by client {name(transaction.client)}"
-    return _Bar("involved", title, describe_interval(transaction, unit), transaction.start, finish)
+    time = describe_interval(transaction, unit)
+    attributes = row_search.attributes(
+        kind=label(transaction),
+        client=transaction.client,
+        lines=(transaction.number,),
+        call="; ".join(describe_step(step, transaction.outcome == "ok") for step in transaction.steps),
+        facts=(title, time),
+    )
+    return _Bar("involved", title, time, transaction.start, finish, attributes)
 
 
 def _fault_bar(fault: Fault, unit: str) -> _Bar:
@@ -164,7 +174,7 @@ def _rows(bars: Sequence[_Bar]) -> Iterator[str]:
         left = ranks[bar.start]
         right, kind = (len(ranks), "unanswered") if bar.finish == math.inf else (ranks[bar.finish] + 0.5, "answered")
         yield (
-            f'<tr class="{bar.style}"><td>{to_html(bar.label)}</td><td>{to_html(bar.time)}</td>'
+            f'<tr class="{bar.style}" {bar.attributes}><td>{to_html(bar.label)}</td><td>{to_html(bar.time)}</td>'
             f'<td><svg viewBox="0 0 {len(ranks)} 1" preserveAspectRatio="none" aria-hidden="true">'
             f'<rect class="{kind}" x="{left}" width="{right - left}" height="1"/></svg></td></tr>'
         )

@@ -10,6 +10,9 @@ const FAULT_ROWS_MAX = 4;
 const WITNESS_ROW = 30;
 const LANE_MIN = 5;
 const LANE_MAX = 26;
+// However small the window, lanes get this height each, up to the total. The column around the timeline then scrolls.
+const LANE_READABLE = 20;
+const LANES_RESERVED_MAX = 240;
 // How long the bar of an operation is that was never answered.
 const UNKNOWN_BAR = 26;
 // How far from an operation the pointer may be.
@@ -23,6 +26,7 @@ class View {
     this.together = false;
     this.frames = 0;
     this.hovered = null;
+    this.pinnedRow = null;
     this.scheduled = false;
     this.columns = null;
     [this.from, this.to] = [0, 1];
@@ -49,8 +53,19 @@ class View {
         this.arrange();
       }
     }
+    this.reserveHeight();
     this.resize();
     this.fit(false);
+  }
+
+  // Make the canvas tall enough for everything above the lanes, and for the lanes.
+  reserveHeight() {
+    this.axisTop = OVERVIEW;
+    this.faultsTop = this.axisTop + AXIS;
+    this.witnessTop = this.faultsTop + (this.faultRows ? this.faultRows * FAULT_ROW + 6 : 0);
+    this.lanesTop = this.witnessTop + (this.witness.length ? this.witness.length * WITNESS_ROW + 14 : 4);
+    const lanesHeight = Math.min(this.lanes.length * LANE_READABLE, LANES_RESERVED_MAX);
+    this.canvas.parentElement.style.minHeight = `${this.lanesTop + lanesHeight + MARGIN}px`;
   }
 
   // The span of all operations, and the faults in it.
@@ -91,7 +106,8 @@ class View {
   setTogether(together) {
     this.together = together;
     this.arrange();
-    this.layOut();
+    this.reserveHeight();
+    this.resize();
     this.scroll = 0;
     this.reveal();
   }
@@ -112,10 +128,6 @@ class View {
   layOut() {
     this.plot = Math.max(10, this.width - GUTTER - MARGIN);
     this.scale = this.plot / (this.to - this.from);
-    this.axisTop = OVERVIEW;
-    this.faultsTop = this.axisTop + AXIS;
-    this.witnessTop = this.faultsTop + (this.faultRows ? this.faultRows * FAULT_ROW + 6 : 0);
-    this.lanesTop = this.witnessTop + (this.witness.length ? this.witness.length * WITNESS_ROW + 14 : 4);
     this.lanesHeight = Math.max(20, this.height - this.lanesTop - 4);
     this.laneHeight = Math.min(LANE_MAX, Math.max(LANE_MIN, this.lanesHeight / Math.max(1, this.lanes.length)));
     this.scrollTo(this.scroll);
@@ -221,6 +233,18 @@ class View {
     if (gently) this.glide(from, to);
     else this.look(from, to);
     this.reveal();
+  }
+
+  // Put one operation in the middle, among a few of its neighbours. Returns the y of its lane's middle.
+  center(row) {
+    const [begin, end] = [this.columns.starts[row], lastMoment(this.columns, row)];
+    // An unanswered call has no length to go by.
+    const air = 3 * Math.max(end - begin, (this.end - this.begin) / this.columns.length);
+    this.journey = null;
+    this.look(begin - air, end + air);
+    const middle = (this.laneOfRow[row] + 0.5) * this.laneHeight;
+    this.scrollTo(middle - this.lanesHeight / 2);
+    return this.lanesTop + middle - this.scroll;
   }
 
   // Paint, once, when the browser is about to show the next picture.

@@ -306,5 +306,5 @@ def test_the_report_opens_with_the_proof_and_keeps_markup_as_text(tmp_path):
         assert 'Element "<img src=x>" was lost' in page.run("document.querySelector('section + section p').innerText")
         assert 'add("<img src=x>")' in page.run("document.querySelector('.evidence').innerText")
         assert 'without "<img src=x>"' in page.run("document.querySelector('.blocked').innerText")
-        assert page.run("document.querySelectorAll('img, script, .placed').length") == 0
+        assert page.run("document.querySelectorAll('img, main script, .placed').length") == 0
         assert page.complaints == []

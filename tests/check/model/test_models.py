@@ -252,7 +252,7 @@ def test_the_report_shows_the_violation_on_the_first_screen_and_keeps_markup_as_
         page.size(1400, 900)
         page.open(tmp_path / "report.html")
         assert page.run("document.querySelectorAll('.placed').length") == 41
-        assert page.run("document.querySelectorAll('img, script').length") == 0
+        assert page.run("document.querySelectorAll('img, script').length") == 1, "only the report's own script"
         blocked = "document.querySelector('.blocked')"
         assert f"cannot follow\t{markup}\tdequeue() -> 6" in page.run(f"{blocked}.innerText")
         assert f"['{markup}']" in page.run(f"{blocked}.previousElementSibling.innerText")

@@ -241,6 +241,8 @@ def test_bars_keep_the_order_and_overlap_of_any_times(render, origin, unit):
 
 def test_text_from_the_history_stays_text(render):
     page = render(*markup_everywhere(), source=MARKUP)
+    page, _, own_script = page.rpartition("<script>")
+    assert "alert" not in own_script
     assert "<script" not in page
     assert page.replace("\n", "").isprintable()
     assert r"&lt;/script&gt;{{x}}&quot;&amp;lt;&#x27;\u{0}\u{1b}\u{202e}\u{d800}" in page
@@ -311,7 +313,7 @@ def test_text_stays_inside_its_box(page, visit, layout, width):
     assert page.run("document.querySelectorAll('.drawing .frame').length") == len(history)
     assert page.run(LAYOUT_FAULTS) == []
     assert page.run("document.documentElement.scrollWidth") == width
-    assert page.run("document.scripts.length") == 0
+    assert page.run("document.scripts.length") == 1, "only the report's own script"
 
 
 def test_a_right_to_left_key_does_not_reverse_a_list(page, visit):
