@@ -239,7 +239,7 @@ class View {
   center(row) {
     const [begin, end] = [this.columns.starts[row], lastMoment(this.columns, row)];
     // An unanswered call has no length to go by.
-    const air = 3 * Math.max(end - begin, (this.end - this.begin) / this.columns.length);
+    const air = Math.max(3 * (end - begin), (2 * (this.end - this.begin)) / this.columns.length);
     this.journey = null;
     this.look(begin - air, end + air);
     const middle = (this.laneOfRow[row] + 0.5) * this.laneHeight;
