@@ -1,6 +1,32 @@
 """Builds the package as pure Python or, with PAXOSKV_COMPILE=1, with the hot modules compiled by mypyc.
 
-Use `make wheel` for the latter. "Compiled build" in docs/internals/architecture.md explains the three lists below.
+Use `make wheel` for the latter. `make compiled` installs that wheel into `.venv-compiled`. The build is never editable,
+because a stale shared library would shadow edited source.
+
+The C optimiser takes most of the build's time, so the three lists below sort the modules into three kinds:
+
+    Compiled and optimised   Those that run for each request or batch, in either mode. This is the default for a new
+                             module in a folder of COMPILED.
+    Compiled only            Moves, recovery, most background work and tracing (UNOPTIMISED).
+    Interpreted              All others, including the simulators. INTERPRETED has those within compiled folders.
+
+MYPYC_OPT_LEVEL=0 turns the optimiser off everywhere, for a quicker build that is fit only for tests. tests/compiled
+requires identical traces from both builds in both simulators, and runs `paxoskv verify` on the wheel in both modes.
+
+Compiled code has these limits:
+
+- An interpreted class cannot inherit from a compiled one.
+- Annotations are checked at run time, so casts must be true and unvalidated input must be typed `object`.
+- Narrowed types are checked at run time too. After `self.x = None`, reading `self.x` in the same function raises
+  TypeError if a call or another task has set the attribute meanwhile. Put the assignment into a method. The same holds
+  after `is not None` or `isinstance`: read the attribute once, into a local.
+- A generator keeps its locals after it has ended. Drop the reference to the generator, or its locals may close a cycle
+  that holds a request.
+- It must not await in `except` or `finally`: mypyc 2.5 leaks the exception to other tasks.
+- Two `except` clauses in one function must not bind compiled exception classes to the same name: mypyc gives the name
+  the first class as its type.
+- msgspec classes do not work compiled. Nor can msgspec decode into a compiled NamedTuple with a union field, because
+  the annotation is lost.
 """
 
 import os

@@ -18,9 +18,10 @@ from paxoskv.runtime.loops import fallback_reason
 from paxoskv.wire.net.names import Name
 
 BURST: Final = 64
-"""Maximum number of connections that a port accepts at once."""
+"""Maximum number of connections that a port accepts at once. Their setup and TLS handshakes delay other requests."""
 SMALL_BURST: Final = 4
-"""The burst of a port that drops the oldest of 32 connections. It leaves each one eight loop iterations to finish."""
+"""The burst of the peer and monitoring ports, which drop the oldest of 32 unfinished connections. It leaves each one
+eight loop iterations to finish."""
 _BACKLOG: Final = 1024
 _LOOKUP_INTERVAL_S: Final = 5.0
 
@@ -31,8 +32,10 @@ class Port:
     A name server can be slow, down or wrong, so a lookup only ever adds sockets. One is closed only when this machine
     no longer has its address.
 
-    libuv accepts one connection per loop iteration, and a busy node's iterations are long. So whenever libuv accepts
-    one, the port also takes those that wait behind it. asyncio's own loop does that itself.
+    libuv accepts one connection per loop iteration, and a busy node's iterations are long, so the clients of a failed
+    node would queue at the survivors. Whenever libuv accepts one, the port therefore also takes a burst of those that
+    wait behind it, unless the process uses half of its file descriptors. asyncio's own loop needs no help: it accepts
+    up to the listen backlog in each iteration.
     """
 
     def __init__(

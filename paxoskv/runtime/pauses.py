@@ -8,9 +8,18 @@ overwrite newer data, or count twice if the client has sent it again. Every port
 
 A refusal has no effect and says so, which makes a wrong guess harmless to the data. Plain reads and logins run.
 
-**The pause clock.** `Pauses.total_s` advances only while the process does not run. Input gets a *stamp*, the earliest
-reading of that clock at which it may have arrived, and keeps it through the node's queues. The clock of a healthy or
-merely busy node stands still, so no input is ever behind it, and a client may send a command and close at once.
+    Input                                  Timeout             Answer
+    Redis write, script or transaction     3 s                 -UNAVAILABLE
+    HTTP request other than GET and HEAD   Its `timeout`       503
+    Native write or transaction            The request's own   `Unavailable`; a client that still waits sends it again
+    Administrative request                 5 s                 An error
+    Write that a peer has forwarded        Any pause           None; the peer treats it as a lost message
+
+**The pause clock.** A *pause* is a stall of the event loop that exceeds the CPU time used in it by `_PAUSE_S` or more.
+Swapping or severe throttling therefore counts too, and an idle node can overestimate a pause by 0.5 s.
+`Pauses.total_s` advances only during pauses. Input gets a *stamp*, the earliest reading of that clock at which it may
+have arrived, and keeps it through the node's queues. The clock of a healthy or merely busy node stands still, so no
+input is ever behind it, and a client may send a command and close at once.
 
 **Stamps.** A read does not say when its bytes arrived. But the event loop reads every ready socket in each pass, so the
 input of a pause comes out within a known number of passes, and is stamped with the clock of that many passes ago:
@@ -24,6 +33,15 @@ input of a pause comes out within a known number of passes, and is stamped with 
 This counts no bytes, so it works above TLS too. It treats a request from the pause's last moment like one from its
 first. Linux does know the age of a connection's newest bytes, so `Sender.last_stamp` dates the last request exactly.
 A Unix socket has no such age, so all its input counts as having waited through the whole pause.
+
+**Limits.** The rule narrows unknown outcomes, but does not end them. These writes can still take effect late:
+
+- One that had started before the pause, or that the network or a proxy has delayed.
+- One that waited during a pause that the monotonic clock does not show, as when a machine is suspended.
+- One that is still within its timeout, if the node cannot see that the sender has closed the connection. That happens
+  behind a full socket, and on systems other than Linux.
+- One that waited behind more than about 30 unaccepted TCP connections, on a node that is so short of file descriptors
+  that it accepts one connection at a time (`runtime.listening`).
 """
 
 import asyncio

@@ -1,5 +1,8 @@
 """The link to one peer: reconnection, failure detection and backpressure.
 
+Each node dials every other node, and sends on that connection. The recipient answers only with receipts, which count
+the bytes that it has read.
+
 A connection is judged by its progress, which the peer reports in receipts (`outgoing`). One that makes progress is kept
 however slow it is. One that makes none has stalled, but time alone cannot tell whether the peer, the path or only this
 connection is at fault. The link therefore dials a spare connection beside it, and uses whichever answers:
