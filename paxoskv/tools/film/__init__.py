@@ -23,6 +23,8 @@ REELS_MAX: Final = 2
 _SCRIPTS: Final = (
     "text.js",
     "reel.js",
+    "card_state.js",
+    "claims.js",
     "captions.js",
     "clock.js",
     "colours.js",

@@ -1,4 +1,5 @@
-// Captions: a sentence that describes a group of events, and a note that explains the protocol rule.
+// Captions: a sentence that describes a group of events, a note that explains the protocol rule, and the sentence's
+// claims about the nodes (claims.js).
 
 const NOTES = {
   Prepare: "Ballots order the proposers of a key: ballot 3.2 is counter 3 of node 2. A higher ballot preempts a lower one.",
@@ -9,7 +10,7 @@ const NOTES = {
   Accepted: "An acceptor replies only after the value is durable, so a crash cannot undo its vote.",
   Refused: "An acceptor refuses a ballot below its promise, and a take-over that builds on an outdated value. It returns the ballot to exceed.",
   LacksBase: "An Accept may omit a large value that has not changed. An acceptor that lacks the earlier vote asks for the whole Accept.",
-  Read: "A read asks a majority for their accepted version. It needs no disk write.",
+  Read: "A read asks a majority for their accepted version. If they agree, it needs no disk write.",
   Version: "If a majority reports the same version, no newer write completed before the read began.",
   Fetch: "Read replies carry only versions. A node fetches the value only if it lacks it.",
   Register: "The value is sent with its version, so it cannot be confused with another write.",
@@ -23,8 +24,9 @@ const NOTES = {
   heartbeat: "Followers do not start an election while they receive the leader's heartbeats.",
   Appended: "A follower reports how far its log matches the leader's, once those entries are durable.",
   Rejected: "The follower lacks the preceding entry. The leader backtracks until their logs match.",
+  stale: "A node rejects messages from an earlier term. Its reply has the new term, which makes the old leader step down.",
   VoteRequest: "A node requests votes after an election timeout. A voter requires the candidate's log to be at least as up to date as its own.",
-  trial: "Pre-vote: a node first checks that it could win, so that a partitioned node does not disrupt the cluster.",
+  trial: "Pre-vote: a node first checks that it could win, so that a partitioned node does not disrupt the cluster. A pre-vote is not stored and binds nobody.",
   Vote: "Each node votes once per term and persists its vote before replying, so a term has at most one leader.",
   Forward: "Only the leader appends to the log, so followers forward client operations to it.",
   ReadRequest: "To avoid a stale read, a follower first asks the leader for the commit index.",
@@ -99,7 +101,8 @@ const MESSAGE_SENTENCES = {
       ? `${who}, leader of term ${m.term}, sends ${whom} ${entriesOf(m)}`
       : `${who}, leader of term ${m.term}, sends ${whom} a heartbeat with commit index ${m.committed}`,
   Appended: (m, who, whom) => `${who} tells ${whom} that its log is on disk up to entry ${m.match}`,
-  Rejected: (m, who, whom) => `${who} tells ${whom} that it lacks the preceding entry; its hint is entry ${m.hint}`,
+  Rejected: (m, who, whom) =>
+    m.stale ? `${who} tells ${whom} that term ${m.term} has begun` : `${who} tells ${whom} that it lacks the preceding entry; its hint is entry ${m.hint}`,
   VoteRequest: (m, who, whom) => `${who} asks ${whom} ${m.trial ? `whether ${theyOrIt(whom, "they", "it")} would vote` : "to vote"} for ${who} in term ${m.term}`,
   Vote: (m, who, whom) =>
     m.trial ? `${who} tells ${whom} that it ${m.granted ? "would" : "would not"} vote for it` : `${who} ${m.granted ? "votes for" : "does not vote for"} ${whom} in term ${m.term}`,
@@ -126,7 +129,8 @@ function entriesOf(message) {
 
 function noteKind(message) {
   if (message.kind === "Append" && !message.entries.length) return "heartbeat";
-  if (message.kind === "VoteRequest" && message.trial) return "trial";
+  if (message.trial) return "trial";
+  if (message.stale) return "stale";
   return messageKind(message);
 }
 
@@ -182,17 +186,19 @@ function faultSentence(kind, node, peer, ends, text) {
   return all.replace("Node {node}", `Node ${node}`).replaceAll("{node}", node).replaceAll("{peer}", peer);
 }
 
-// The caption of the events from index `start` up to `end`.
-function caption(reel, start, end) {
+// The caption of the events from index `start` up to `end`: { text, note, tone, claims }.
+const caption = (reel, start, end) => ({ claims: [], ...eventCaption(reel, start, end) });
+
+function eventCaption(reel, start, end) {
   const event = reel.events[start];
   const [name, node] = event;
   switch (name) {
     case "start":
-      return { text: event[2] > 1 ? `Node ${node} restarts` : `Node ${node} starts`, note: event[2] > 1 ? NOTES.start : "" };
+      return { text: event[2] > 1 ? `Node ${node} restarts` : `Node ${node} starts`, note: event[2] > 1 ? NOTES.start : "", claims: [nodeClaim(node, { up: true })] };
     case "crash":
-      return { text: `Node ${node} crashes`, note: NOTES.crash, tone: "bad" };
+      return { text: `Node ${node} crashes`, note: NOTES.crash, tone: "bad", claims: [nodeClaim(node, { up: false })] };
     case "journal":
-      return journalCaption(reel, start, end);
+      return journalCaption(reel, start);
     case "commit":
       return commitCaption(reel, start);
     case "state":
@@ -200,11 +206,7 @@ function caption(reel, start, end) {
     case "node":
       return roleCaption(reel, start);
     case "chosen":
-      return {
-        text: `${capital(nodesOf(event[4]))} hold ${event[3] === null ? `key ${shown(event[1])} as absent` : `${shown(event[1])} = ${quoted(event[3])}`} on disk under ballot ${plainBallot(event[2])}, which is a majority: it is chosen`,
-        note: NOTES.chosen,
-        tone: "good",
-      };
+      return chosenCaption(reel, start);
     case "send":
       return sendCaption(reel, start, end);
     case "receive": {
@@ -247,13 +249,32 @@ function caption(reel, start, end) {
 
 const nodesOf = (nodes) => (nodes.length === 1 ? nodeName(nodes[0]) : `nodes ${listed(nodes)}`);
 
+// A holder may already have stored a later step of the same ballot, which builds on the chosen one.
+function chosenCaption(reel, index) {
+  const [, key, accepted, value, holders] = reel.events[index];
+  const ahead = holders.filter((node) => reel.diskHistory(node, key).at(index)?.accepted !== accepted);
+  const exact = holders.filter((node) => !ahead.includes(node));
+  const hold = (nodes) => `${nodesOf(nodes)} ${nodes.length === 1 ? "holds" : "hold"}`;
+  const what = value === null ? `key ${shown(key)} as absent` : `${shown(key)} = ${quoted(value)}`;
+  const later = ahead.length ? `, and ${hold(ahead)} a value that builds on it` : "";
+  return {
+    text: `${capital(hold(exact))} ${what} on disk under ballot ${plainBallot(accepted)}${later}. That is a majority: it is chosen`,
+    note: NOTES.chosen,
+    tone: "good",
+    claims: [
+      ...exact.map((node) => keyClaim(node, key, "disk", { accepted, value, chosen: true })),
+      ...ahead.map((node) => keyClaim(node, key, "disk", { accepted, orLater: true })),
+    ],
+  };
+}
+
 function sendCaption(reel, start, end) {
   const frame = reel.frames[reel.events[start][1]];
   const targets = [];
   for (let index = start; index < end; index += 1) if (reel.events[index][0] === "send") targets.push(reel.events[index][3]);
   const everybody = targets.length > 1 && targets.length === reel.nodes.length - 1;
   const whom = everybody ? "the others" : nodesOf(targets);
-  return { text: frameSentence(frame, whom), note: noteOf(frame) };
+  return { text: frameSentence(frame, whom), note: noteOf(frame), claims: frameClaims(frame) };
 }
 
 const RECEIVED = {
@@ -285,7 +306,8 @@ const RECEIVED = {
   Appended: (m) => `an acknowledgement up to entry ${m.match}`,
   Rejected: () => "a rejection",
   VoteRequest: (m) => `the ${m.trial ? "pre-vote request" : "request for its vote"} in term ${m.term}`,
-  Vote: (m) => `${m.granted ? "a vote" : "a refusal to vote"}${m.trial ? " (pre-vote)" : ""} for term ${m.term}`,
+  // A refusal carries its sender's term, which need not be the one that was asked about.
+  Vote: (m) => (m.granted ? `a ${m.trial ? "pre-vote" : "vote"} for term ${m.term}` : `a refusal to vote${m.trial ? " (pre-vote)" : ""}`),
   Forward: () => "forwarded operations",
   ReadRequest: () => "a request for the commit index",
   ReadIndex: (m) => (m.index < 0 ? "a not-leader reply" : `the read index ${m.index}`),
@@ -298,62 +320,84 @@ function receivedSentence(frame) {
   return `Node ${frame.target} receives from node ${frame.source} ${what}${more}`;
 }
 
-// Describe the changes in a journal row: keys in Paxos mode, the log and vote in Raft mode.
-function changesOf(reel, start, end) {
-  const changes = [];
-  for (let index = start + 1; index < end; index += 1) {
-    const event = reel.events[index];
-    if (reel.paxos && event[0] === "state" && !event[6]) changes.push(keyChange(reel, index));
-    else if (!reel.paxos && event[0] === "node" && !event[8]) changes.push(...logChanges(reel, index));
+// Describe what journal rows change together: keys in Paxos mode, the log and vote in Raft mode. `rows` are the indices of
+// their events, and `place` is where the changes have got to. Returns { words, claim } for each change.
+function changesOf(reel, rows, place) {
+  const writes = new Map();
+  for (const row of rows) {
+    const [, end] = reel.groupBefore(row + 1);
+    for (let index = row + 1; index < end; index += 1) {
+      const write = reel.writes.get(index);
+      if (write?.node === reel.events[row][1]) writes.set(write.key, { ...(writes.get(write.key) ?? write), after: write.after });
+    }
   }
-  const distinct = [...new Set(changes)];
-  return distinct.length > 2 ? [...distinct.slice(0, 2), `${distinct.length - 2} more`] : distinct;
+  return [...writes.values()].flatMap((write) => (write.key === null ? logChanges(reel, write, place) : keyChanges(write, place)));
 }
 
-function keyChange(reel, index) {
-  const [, node, key, promised, accepted, value] = reel.events[index];
-  const before = reel.stateHistory(node, key).at(index);
-  if (accepted === "-" || before?.accepted === accepted) return `the promise of ballot ${promised} for key ${shown(key)}`;
-  return `${value === null ? `${shown(key)} absent` : `${shown(key)} = ${quoted(value)}`}, accepted under ballot ${plainBallot(accepted)}`;
-}
-
-function logChanges(reel, index) {
-  const [, node, , term, , last] = reel.events[index];
-  const before = reel.roles.get(node)?.at(index);
+function keyChanges({ node, key, before, after }, place) {
+  const { promised, accepted, value } = after;
   const changes = [];
-  if (last && before?.last !== last) changes.push(`its log up to entry ${last}`);
-  if (before && before.term !== term) changes.push(`term ${term}, and its vote in it`);
+  const accepts = accepted !== "-" && before?.accepted !== accepted;
+  if (accepts) {
+    const what = value === null ? `${shown(key)} absent` : `${shown(key)} = ${quoted(value)}`;
+    changes.push({ words: `${what}, accepted under ballot ${plainBallot(accepted)}`, claim: keyClaim(node, key, place, { accepted, value }) });
+  }
+  if (promised !== (accepts ? plainBallot(accepted) : (before?.promised ?? "-"))) {
+    changes.push({ words: `the promise of ballot ${promised} for key ${shown(key)}`, claim: keyClaim(node, key, place, { promised }) });
+  }
   return changes;
 }
 
-function journalCaption(reel, start, end) {
+function logChanges(reel, write, place) {
+  const { node, before, after } = write;
+  const { term, last, lastTerm } = after;
+  const changes = [];
+  if (last && (before?.last !== last || before.lastTerm !== lastTerm)) {
+    changes.push({ words: `its log up to entry ${last}`, claim: entryClaim(node, last, { onDisk: place === "disk" }) });
+  }
+  if (before && before.term !== term) {
+    changes.push({ words: `term ${term}${castsVote(reel, write) ? ", and its vote in it" : ""}`, claim: nodeClaim(node, { term, orLater: place === "disk" }) });
+  }
+  return changes;
+}
+
+// A trace does not record a node's vote. A candidate votes for itself, and another node in answer to a request.
+function castsVote(reel, { node, after, turn }) {
+  if (after.role === "candidate") return true;
+  const [name, number] = reel.events[turn - 1] ?? [];
+  return name === "receive" && reel.votes.has(`${node} ${reel.frames[number].source} ${after.term}`);
+}
+
+function diskCaption(opening, changes, otherwise) {
+  const named = changes.slice(0, 2);
+  const words = [...named.map((change) => change.words), ...(changes.length > 2 ? [`${changes.length - 2} more`] : [])];
+  return { text: words.length ? `${opening}: ${listed(words)}` : otherwise, note: NOTES.commit, claims: named.map((change) => change.claim) };
+}
+
+function journalCaption(reel, start) {
   const [, node, , bytes] = reel.events[start];
-  const changes = changesOf(reel, start, end);
-  return {
-    text: changes.length ? `Node ${node} writes to its disk: ${listed(changes)}` : `Node ${node} writes ${plural(bytes, "byte")} to its disk`,
-    note: NOTES.commit,
-  };
+  return diskCaption(`Node ${node} writes to its disk`, changesOf(reel, [start], "memory"), `Node ${node} writes ${plural(bytes, "byte")} to its disk`);
 }
 
 function commitCaption(reel, start) {
-  const [, node] = reel.events[start];
-  const changes = reel.rowsOf(start).flatMap((row) => changesOf(reel, ...reel.groupBefore(row + 1)));
-  const words = changes.length > 2 ? [...changes.slice(0, 2), `${changes.length - 2} more`] : changes;
-  return { text: words.length ? `Node ${node} has it on disk: ${listed(words)}` : `Node ${node} has it on disk`, note: NOTES.commit };
+  const opening = `Node ${reel.events[start][1]} has it on disk`;
+  return diskCaption(opening, changesOf(reel, reel.rowsOf(start), "disk"), opening);
 }
 
 function roleCaption(reel, index) {
-  const [, node, role, term, leader, last, committed] = reel.events[index];
+  const [, node, role, term, leader, last, , committed] = reel.events[index];
   const before = reel.roles.get(node)?.at(index);
   if (!before || before.role !== role || before.term !== term) {
-    if (role === "leader") return { text: `Node ${node} has a majority of votes: it is the leader of term ${term}`, note: NOTES.Vote, tone: "good" };
-    if (role === "candidate") return { text: `Node ${node} becomes a candidate in term ${term}`, note: NOTES.VoteRequest };
-    return { text: `Node ${node} is a follower in term ${term}` };
+    const claims = [nodeClaim(node, { role, term })];
+    if (role === "leader") return { text: `Node ${node} has a majority of votes: it is the leader of term ${term}`, note: NOTES.Vote, tone: "good", claims };
+    if (role === "candidate") return { text: `Node ${node} becomes a candidate in term ${term}`, note: NOTES.VoteRequest, claims };
+    return { text: `Node ${node} is a ${role} in term ${term}`, claims };
   }
   if (before.committed !== committed) {
-    return { text: `Node ${node} knows that the log is committed up to entry ${committed}`, note: NOTES.committed, tone: role === "leader" ? "good" : undefined };
+    const claims = [entryClaim(node, committed, { committed: true })];
+    return { text: `Node ${node} knows that the log is committed up to entry ${committed}`, note: NOTES.committed, tone: role === "leader" ? "good" : undefined, claims };
   }
-  if (before.leader !== leader && leader) return { text: `Node ${node} follows node ${leader}` };
-  if (before.last !== last) return { text: `The log of node ${node} goes up to entry ${last}` };
+  if (before.leader !== leader) return { text: leader ? `Node ${node} follows node ${leader}` : `Node ${node} has lost contact with its leader` };
+  if (before.last !== last) return { text: `The log of node ${node} goes up to entry ${last}`, claims: [entryClaim(node, last, {})] };
   return { text: `Node ${node} has applied the log to its keys` };
 }

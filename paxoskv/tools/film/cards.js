@@ -4,7 +4,8 @@ function paintCard(now, card) {
   const { stage } = now;
   const { context, cardWidth: width, cardHeight: height } = stage;
   const { x, y, node } = card;
-  const up = now.isUp(node);
+  const state = cardState(now.reel, node, now.position, stage.keys(), stage.entriesMax);
+  const { up } = state;
   const paused = now.faultsOf(node, "pause");
   stage.targets.push({ left: x, right: x + width, top: y, bottom: y + height, kind: "node", node });
   // Shadows of the canvas's own are too slow for every frame.
@@ -21,19 +22,19 @@ function paintCard(now, card) {
   context.setLineDash(up ? [] : [4, 4]);
   context.stroke();
   context.setLineDash([]);
-  paintHead(now, card, up, paused);
+  paintHead(now, card, state, paused);
   faded(context, up ? (paused ? 0.55 : 1) : 0.32, () => {
     let top = y + HEAD;
     if (!now.reel.paxos) {
-      paintLog(now, card, top);
+      paintLog(now, card, state.log, top);
       top += 17;
     }
-    paintRows(now, card, top);
+    paintRows(now, card, state.keys, top);
     paintDisk(now, card);
   });
 }
 
-function paintHead(now, card, up, paused) {
+function paintHead(now, card, { up, role, term }, paused) {
   const { context, cardWidth: width } = now.stage;
   const { x, y, node } = card;
   const middle = y + HEAD / 2 + 1;
@@ -42,69 +43,62 @@ function paintHead(now, card, up, paused) {
   context.fillStyle = up ? theme.ink : theme.faint;
   const name = `Node ${node}`;
   context.fillText(name, x + 12, middle);
-  let status = "";
-  let colour = theme.soft;
-  if (!up) [status, colour] = ["crashed", theme.bad];
-  else if (paused) [status, colour] = ["standing still", theme.fault];
-  else if (now.faultsOf(node, "partition")) [status, colour] = ["cut off", theme.bad];
-  else if (!now.reel.paxos) {
-    const role = now.reel.roles.get(node).at(now.position);
-    if (role) {
-      status = `${role.role}, term ${role.term}`;
-      colour = role.role === "leader" ? ballotColour(now.reel, `t${role.term}`) : theme.soft;
-      if (role.role === "leader") context.font = `650 12px ${theme.sans}`;
-    }
+  const room = width - 34 - widthOf(context, name);
+  const showsRole = up && role !== null;
+  context.textAlign = "right";
+  if (showsRole) {
+    const status = `${role}, term ${term}`;
+    context.font = `${role === "leader" ? "650 " : ""}12px ${theme.sans}`;
+    context.fillStyle = role === "leader" ? ballotColour(now.reel, `t${term}`) : theme.soft;
+    context.fillText(widthOf(context, status) > room ? fitted(context, role, room) : status, x + width - 12, middle);
   }
-  if (status) {
-    const room = width - 34 - widthOf(context, name);
-    if (!status.startsWith("leader")) context.font = `12px ${theme.sans}`;
-    context.textAlign = "right";
-    context.fillStyle = colour;
-    if (widthOf(context, status) > room) status = fitted(context, status.split(",")[0], room);
-    context.fillText(status, x + width - 12, middle);
+  const fault = !up ? "crashed" : paused ? "standing still" : now.faultsOf(node, "partition") ? "cut off" : "";
+  if (fault) {
+    context.font = `12px ${theme.sans}`;
+    context.fillStyle = up && paused ? theme.fault : theme.bad;
+    // A leader that is cut off still believes that it leads, so the role stays and the fault goes below the log.
+    context.fillText(fitted(context, fault, room), x + width - 12, showsRole ? y + HEAD + 21 : middle);
   }
 }
 
-// The end of the log: filled when committed, dashed until it is on this node's disk.
-function paintLog(now, card, top) {
+const termColour = (reel, term) => ballotColour(reel, term ? `t${term}` : "-");
+
+// The end of the log: dashed until an entry is on this node's disk, then outlined, and filled when it is also committed.
+// A dot marks an entry that other nodes' disks have committed before it reached this one.
+function paintLog(now, card, log, top) {
   const { context, cardWidth: width } = now.stage;
-  const { reel } = now;
-  const role = reel.roles.get(card.node).at(now.position);
-  const durable = reel.durableRoles.get(card.node).at(now.position)?.last ?? 0;
   const [x, y] = [card.x + 12, top];
-  const most = Math.floor((width - 24 - 44) / 11);
   context.textAlign = "left";
   context.font = `10.5px ${theme.sans}`;
   context.fillStyle = theme.faint;
   context.fillText("log", x, y + 4);
-  if (!role) return;
-  const first = Math.max(1, role.last - most + 1);
-  for (let index = first; index <= role.last; index += 1) {
-    const colour = ballotColour(reel, reel.terms[index] ? `t${reel.terms[index]}` : "-");
-    rounded(context, x + 22 + (index - first) * 11, y, 8, 8, 2);
-    context.strokeStyle = context.fillStyle = colour;
+  log.forEach(({ term, onDisk, committed }, place) => {
+    const left = x + 22 + place * ENTRY;
+    rounded(context, left, y, 8, 8, 2);
+    context.strokeStyle = context.fillStyle = termColour(now.reel, term);
     context.lineWidth = 1.2;
-    if (index <= role.committed) context.fill();
+    if (onDisk && committed) context.fill();
     else {
-      context.setLineDash(index > durable ? [2, 2] : []);
+      context.setLineDash(onDisk ? [] : [2, 2]);
       context.stroke();
       context.setLineDash([]);
+      if (committed) context.fillRect(left + 2.5, y + 2.5, 3, 3);
     }
-  }
+  });
   context.textAlign = "right";
   context.fillStyle = theme.soft;
-  context.fillText(String(role.last), card.x + width - 12, y + 4);
+  if (log.length) context.fillText(String(log.at(-1).index), card.x + width - 12, y + 4);
 }
 
-function paintRows(now, card, top) {
+function paintRows(now, card, keys, top) {
   const { context, cardWidth: width } = now.stage;
   const { reel } = now;
   const x = card.x + 12;
-  const keys = now.stage.keys();
-  const keyWidth = Math.min(width * 0.28, 10 + Math.max(20, ...keys.map((key) => 7.4 * Math.min(9, key.length))));
+  const keyWidth = Math.min(width * 0.28, 10 + Math.max(14, ...keys.map(({ key }) => 7.4 * Math.min(9, key.length))));
   const promisedX = x + keyWidth;
-  const valueX = reel.paxos ? promisedX + 55 : promisedX;
-  const valueWidth = card.x + width - 10 - valueX;
+  const promisedWidth = width < 200 ? 55 : 64;
+  const valueX = reel.paxos ? promisedX + promisedWidth : promisedX;
+  const valueWidth = card.x + width - 8 - valueX;
   context.font = `9.5px ${theme.sans}`;
   context.textAlign = "left";
   context.fillStyle = theme.faint;
@@ -113,60 +107,88 @@ function paintRows(now, card, top) {
     context.fillText("promised", promisedX, top + 4);
     context.fillText("accepted", valueX + 2, top + 4);
   } else context.fillText("value", valueX + 2, top + 4);
-  keys.forEach((key, number) => {
+  keys.forEach((held, number) => {
     const middle = top + 15 + ROW * number + ROW / 2 - 2;
-    const history = reel.stateHistory(card.node, key);
-    const state = history.at(now.position);
     context.font = `12px ${theme.mono}`;
     context.fillStyle = theme.soft;
-    context.fillText(fitted(context, shown(key), keyWidth - 8), x, middle);
-    if (!state) {
+    context.fillText(fitted(context, shown(held.key), keyWidth - 8), x, middle);
+    if (!held.memory) {
       context.fillStyle = theme.faint;
       context.fillText("–", promisedX, middle);
       return;
     }
-    if (reel.paxos) paintPromise(now, state, promisedX, middle);
-    paintAccepted(now, card, key, state, valueX, middle, valueWidth);
+    if (reel.paxos) paintPromises(now, held, promisedX, middle, promisedWidth - 4);
+    paintValues(now, held, valueX, middle, valueWidth);
   });
 }
 
-function paintPromise(now, state, x, middle) {
-  const { context } = now.stage;
-  const colour = ballotColour(now.reel, state.promised);
-  context.font = `600 11.5px ${theme.mono}`;
-  context.fillStyle = colour;
-  faded(context, state.durable ? 1 : 0.75, () => context.fillText(state.promised === "-" ? "–" : state.promised, x, middle));
-  if (!state.durable && state.promised !== "-") {
-    context.strokeStyle = colour;
-    context.lineWidth = 1;
-    context.setLineDash([2, 2]);
-    context.beginPath();
-    context.moveTo(x, middle + 7.5);
-    context.lineTo(x + widthOf(context, state.promised), middle + 7.5);
-    context.stroke();
-    context.setLineDash([]);
-  }
+// What to draw of a key's promise or accepted value: that on disk, then that in memory if it is newer.
+function layers({ memory, disk }, field) {
+  const found = disk && disk[field] !== "-" ? [{ state: disk, durable: true }] : [];
+  if (memory[field] !== (disk?.[field] ?? "-")) found.push({ state: memory, durable: false });
+  return found;
 }
 
-function paintAccepted(now, card, key, state, x, middle, width) {
+function paintNothing(context, x, middle) {
+  context.font = `12px ${theme.mono}`;
+  context.fillStyle = theme.faint;
+  context.fillText("–", x, middle);
+}
+
+// Widths for one or two items in a row. If they do not fit, the wider one gives way first.
+function shared(wanted, room) {
+  if (wanted.length === 1) return [Math.min(wanted[0], room)];
+  return wanted.map((width, place) => Math.min(width, Math.max(room / 2, room - wanted[1 - place])));
+}
+
+function paintPromises(now, held, left, middle, width) {
+  const { context } = now.stage;
+  const promises = layers(held, "promised");
+  if (!promises.length) return paintNothing(context, left, middle);
+  context.font = `600 11.5px ${theme.mono}`;
+  const widths = shared(promises.map(({ state }) => widthOf(context, state.promised)), width - LAYER_GAP);
+  let x = left;
+  promises.forEach(({ state, durable }, place) => {
+    context.strokeStyle = context.fillStyle = ballotColour(now.reel, state.promised);
+    // A ballot is squeezed, because part of one would read as another ballot.
+    faded(context, durable ? 1 : 0.75, () => context.fillText(state.promised, x, middle, widths[place]));
+    if (!durable) {
+      context.lineWidth = 1;
+      context.setLineDash([2, 2]);
+      context.beginPath();
+      context.moveTo(x, middle + 7.5);
+      context.lineTo(x + widths[place], middle + 7.5);
+      context.stroke();
+      context.setLineDash([]);
+    }
+    x += widths[place] + LAYER_GAP + 2;
+  });
+}
+
+const valueLabel = (state) => (state.guard?.startsWith("locked") ? "locked: " : "") + (state.value === null ? "absent" : shown(state.value, 60));
+const valuePadding = (state) => (state.chosen ? 24 : 12);
+
+function paintValues(now, held, left, middle, width) {
+  const { context } = now.stage;
+  const values = layers(held, "accepted").filter(({ state }) => state.value !== null || state.accepted !== "0");
+  if (!values.length) return paintNothing(context, left + 6, middle);
+  context.font = `600 11.5px ${theme.mono}`;
+  const widths = shared(values.map(({ state }) => Math.ceil(widthOf(context, valueLabel(state))) + valuePadding(state)), width - LAYER_GAP);
+  let x = left;
+  values.forEach(({ state, durable }, place) => {
+    paintValue(now, held.key, state, durable, x, middle, widths[place]);
+    x += widths[place] + LAYER_GAP;
+  });
+}
+
+function paintValue(now, key, state, durable, x, middle, wide) {
   const { context } = now.stage;
   const { reel } = now;
-  const nothing = reel.paxos ? state.accepted === "-" || state.accepted === null : state.value === null && state.accepted === "0";
-  if (nothing) {
-    context.font = `12px ${theme.mono}`;
-    context.fillStyle = theme.faint;
-    context.fillText("–", x + 6, middle);
-    return;
-  }
-  const colour = reel.paxos ? ballotColour(reel, state.accepted) : logColour(reel, state.accepted);
-  // The acceptance itself may be older than the last promise, and on disk since.
-  const durable = state.durable || acceptedDurably(now, card.node, key, state.accepted);
-  const chosen = reel.paxos && isChosen(now, key, state.accepted);
+  const { chosen } = state;
+  const colour = reel.paxos ? ballotColour(reel, state.accepted) : termColour(reel, state.term);
   const pop = clamp(1 - now.age(state.index) * 3, 0, 1);
-  const label = (state.guard?.startsWith("locked") ? "locked: " : "") + (state.value === null ? "absent" : shown(state.value, 60));
   context.font = `600 11.5px ${theme.mono}`;
-  const text = fitted(context, label, width - 14 - (chosen ? 12 : 0));
-  const wide = widthOf(context, text) + 14 + (chosen ? 12 : 0);
+  const text = fitted(context, valueLabel(state), wide - valuePadding(state));
   const high = 16;
   const glow = chosen ? chosenGlow(now, key, state.accepted) : 0;
   if (glow > 0) {
@@ -192,35 +214,11 @@ function paintAccepted(now, card, key, state, x, middle, width) {
     context.fillStyle = colour;
   }
   context.textAlign = "left";
-  context.fillText(text, x + 7, middle + 0.5);
+  context.fillText(text, x + 6, middle + 0.5);
   if (chosen) {
     context.font = `700 11px ${theme.sans}`;
-    context.fillText("✓", x + wide - 15, middle + 0.5);
+    context.fillText("✓", x + wide - 14, middle + 0.5);
   }
-}
-
-// The version of a key in raft mode is its entry's index, and more.
-function logColour(reel, version) {
-  const index = Math.floor(Number(version) / 2 ** 20);
-  return ballotColour(reel, reel.terms[index] ? `t${reel.terms[index]}` : "-");
-}
-
-function acceptedDurably(now, node, key, accepted) {
-  const history = now.reel.stateHistory(node, key);
-  for (let place = upperBound(history.indices, now.position - 1) - 1; place >= 0; place -= 1) {
-    const before = history.values[place];
-    if (before.accepted !== accepted) return false;
-    if (before.durable) return true;
-  }
-  return false;
-}
-
-function isChosen(now, key, accepted) {
-  const chosen = now.reel.chosen.get(key)?.at(now.position);
-  if (!chosen) return false;
-  const [ballot, step] = accepted.split("/");
-  const [chosenBallot, chosenStep] = chosen.version.split("/");
-  return ballot === chosenBallot && Number(step) <= Number(chosenStep);
 }
 
 function chosenGlow(now, key, accepted) {

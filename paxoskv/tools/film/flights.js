@@ -29,7 +29,7 @@ const LABELS = {
   NotHolder: () => "not mine",
   Append: (m) => (m.entries.length === 0 ? "" : m.entries.length > 1 ? `entries ${m.entries[0].index}–${m.entries[m.entries.length - 1].index}` : `entry ${m.entries[0].index}`),
   Appended: (m) => `on disk to ${m.match}`,
-  Rejected: () => "no match",
+  Rejected: (m) => (m.stale ? `term ${m.term} now` : "no match"),
   VoteRequest: (m) => (m.trial ? "would you?" : `vote, term ${m.term}?`),
   Vote: (m) => (m.granted ? (m.trial ? "I would" : "my vote") : "no"),
   Forward: (m) => (m.operations.length > 1 ? `do ${m.operations.length} for me` : `do: ${shown(m.operations[0], 12)}`),

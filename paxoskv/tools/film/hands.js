@@ -56,16 +56,16 @@ function describeNode(reel, node, stage) {
   const life = reel.lives.get(node).at(position);
   if (life) parts.push(...row("process", life.up ? `runs, for the ${ordinal(life.incarnation)} time` : "crashed"));
   const role = reel.roles.get(node).at(position);
-  if (role) parts.push(...row("role", `${role.role}, term ${role.term}`), ...row("log", `to entry ${role.last}, committed to ${role.committed}, applied to ${role.applied}`));
+  if (role?.role) parts.push(...row("role", `${role.role}, term ${role.term}`), ...row("log", `to entry ${role.last}, committed to ${role.committed}, applied to ${role.applied}`));
   parts.push(...row("disk", plural(reel.stored.get(node).at(position) ?? 0, "row")));
   const faults = reel.faults.at(position).filter((fault) => fault.node === node).map((fault) => fault.kind);
   if (faults.length) parts.push(...row("faults", faults.join(", ")));
   const keys = stage.filter === null ? reel.keys.slice(0, 12) : [stage.filter];
-  const states = keys.flatMap((key) => {
-    const state = reel.stateHistory(node, key).at(position);
-    if (!state) return [];
-    const words = reel.paxos ? `promised ${state.promised}, accepted ${state.accepted}, ${quoted(state.value, 80)}` : `${quoted(state.value, 80)}`;
-    return row(shown(key, 20), value(`${words}${guardOf(state)}${state.durable ? "" : ", not on disk yet"}`));
+  const words = (state) => `${reel.paxos ? `promised ${state.promised}, accepted ${state.accepted}, ` : ""}${quoted(state.value, 80)}${guardOf(state)}`;
+  const states = cardState(reel, node, position, keys, 0).keys.flatMap(({ key, memory, disk }) => {
+    if (!memory) return [];
+    const durable = memory.promised === disk?.promised && memory.accepted === disk.accepted;
+    return row(shown(key, 20), value(durable ? words(memory) : `in memory: ${words(memory)}; on disk: ${disk ? words(disk) : "nothing"}`));
   });
   return [make("h3", { textContent: `Node ${node}` }), make("dl", {}, ...parts), ...(states.length ? [make("h4", { textContent: "Keys" }), make("dl", {}, ...states)] : [])];
 }
@@ -130,8 +130,9 @@ const HELP = [
 
 const READING = [
   "Time runs slowly here, and passes quickly over gaps in which nothing happens.",
-  "Every claim to a key has a ballot, and every ballot has a colour: its hue is that of the node that made it (3.2 is round 3 of node 2). In Raft the colour is that of the term, after its leader.",
-  "A dashed outline is only in memory; filled is on disk. ✓ says that a majority of disks holds it: it is chosen. Filled messages ask, outlined ones answer, red ones refuse.",
+  "Paxos: a colour stands for a ballot, and its hue for the node that made it (3.2 is counter 3 of node 2). Dashed is only in memory, and filled is on disk. While they differ, a card shows both. ✓ marks a chosen value: a majority has it on disk.",
+  "Raft: a colour stands for a term, and its hue for that term's leader. A log entry is dashed while it is only in memory, outlined on disk, and filled once it is also committed. A dot marks a committed entry that is not on this node's disk yet.",
+  "Filled messages are requests, outlined ones are answers, and red ones are refusals.",
   "Point at a message, a node or a client to see everything about it.",
 ];
 

@@ -171,7 +171,8 @@ function buildPage() {
   if (omitted.length) trouble(omitted.join(" "));
   byId("to-failure").hidden = !reels.some((reel) => reel.failures.length);
   buildFilter();
-  buildLegend();
+  // A filled shape means one thing in Paxos mode and another in Raft mode, so two films have a legend each.
+  if (reels.length === 1) byId("what").after(legendOf(reels[0]));
   buildHelp();
 }
 
@@ -184,7 +185,7 @@ function summary(reel) {
 function buildFilm(reel, named) {
   const canvas = make("canvas", { role: "img", ariaLabel: `What happens in the cluster, in ${reel.mode} mode` });
   const head = make("div", { className: "head" });
-  if (named) head.append(make("h2", { textContent: MODE_NAMES[reel.mode] ?? reel.mode }));
+  if (named) head.append(make("h2", { textContent: MODE_NAMES[reel.mode] ?? reel.mode }), legendOf(reel));
   if (reel.text) head.append(make("p", { textContent: reel.text }));
   const box = { now: make("p", { className: "now" }), note: make("p", { className: "note" }), list: make("ol") };
   film.captions.push({ reel, box });
@@ -243,16 +244,17 @@ function nextFilter() {
   setFilter(keys[place + 1] ?? null);
 }
 
-function buildLegend() {
+function legendOf(reel) {
   const entry = (className, text) => make("span", {}, make("i", { className }), text);
-  const raft = film.reels.every((reel) => !reel.paxos);
-  byId("legend").replaceChildren(
+  return make(
+    "div",
+    { className: "legend", ariaLabel: "How to read it" },
     entry("question", "request"),
     entry("reply", "answer"),
     entry("memory", "in memory"),
-    ...(raft
-      ? [entry("written", "on disk"), entry("disk", "committed")]
-      : [entry("disk", "on disk"), make("span", {}, make("b", { textContent: "✓" }), "chosen")]),
+    ...(reel.paxos
+      ? [entry("disk", "on disk"), make("span", {}, make("b", { textContent: "✓" }), "chosen")]
+      : [entry("written", "on disk"), entry("disk", "committed")]),
   );
 }
 

@@ -59,16 +59,6 @@ class Moment {
     return (this.film - this.filmAt(index)) / this.clock.typical;
   }
 
-  life(node) {
-    return this.reel.lives.get(node).at(this.position);
-  }
-
-  isUp(node) {
-    const life = this.life(node);
-    // A trace that was cut may begin when all nodes run already.
-    return life === null ? true : life.up;
-  }
-
   faultsOf(node, ...kinds) {
     return this.faults.some((fault) => kinds.includes(fault.kind) && fault.node === node);
   }

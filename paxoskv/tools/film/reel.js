@@ -7,6 +7,10 @@
 
 const CHECKPOINT = 256;
 
+// Where a node holds the state in a "state" or "node" event. reel.py has the same numbers.
+const IN_MEMORY = 0;
+const ON_DISK = 2;
+
 class Intervals {
   constructor() {
     this.items = [];
@@ -49,7 +53,7 @@ class History {
   }
 
   add(index, value) {
-    this.indices.push(index);
+    this.indices.push(Math.max(index, this.indices.at(-1) ?? 0));
     this.values.push(value);
   }
 
@@ -82,9 +86,12 @@ class Reel {
     this.durableRoles = this.perNode();
     this.stored = this.perNode();
     this.states = new Map();
+    this.durableStates = new Map();
+    this.writes = new Map(); // By event index, each change that awaits the disk: { node, key, before, after, turn }.
     this.chosen = new Map();
     this.leaders = new Map();
-    this.terms = [];
+    this.termStarts = new Map(); // For each term, its first log index and the term of the entry before that.
+    this.votes = new Set(); // "voter candidate term"
     this.failures = [];
     this.callOf = new Map();
     this.accused = new Map();
@@ -105,14 +112,48 @@ class Reel {
     return this.events.length;
   }
 
-  stateHistory(node, key) {
+  stateHistory(node, key, states = this.states) {
     const name = `${node} ${key}`;
-    if (!this.states.has(name)) this.states.set(name, new History());
-    return this.states.get(name);
+    if (!states.has(name)) states.set(name, new History());
+    return states.get(name);
+  }
+
+  diskHistory(node, key) {
+    return this.stateHistory(node, key, this.durableStates);
+  }
+
+  // The term of an entry in a node's log. Logs that end in the same term agree on all earlier entries, so it follows
+  // from the term of the last one. A term that began before the trace is taken to reach back to the first entry.
+  entryTerm(log, index) {
+    let term = log.lastTerm;
+    while (index < this.termStarts.get(term)?.index) term = this.termStarts.get(term).before;
+    return term;
+  }
+
+  // A trace records a node's turn (one engine iteration) as its messages, its journal row, and only then the state that
+  // caused them. Returns, for each state event, the index of its turn's first event: the state is shown from there.
+  turnStarts() {
+    const starts = new Map();
+    let turn = null;
+    this.events.forEach((event, index) => {
+      const [name] = event;
+      const node = name === "send" ? event[2] : event[1];
+      if (turn && this.times[index] !== this.times[turn.start]) turn = null;
+      if (name === "send" || name === "journal") {
+        if (turn?.node !== node || turn.ending) turn = { node, start: index };
+        turn.ending = name === "journal";
+      } else if (name === "state" || name === "node") {
+        if (turn?.node !== node) turn = null;
+        else turn.ending = true;
+        starts.set(index, turn?.start ?? index);
+      } else if (name !== "drop" && name !== "chosen") turn = null;
+    });
+    return starts;
   }
 
   read() {
     const ends = this.endings();
+    const turns = this.turnStarts();
     this.committedRows = ends.commits;
     const rows = new Map(this.nodes.map((node) => [node, 0]));
     this.events.forEach((event, index) => {
@@ -125,9 +166,10 @@ class Reel {
         rows.set(node, rows.get(node) + (ends.commits[index]?.length ?? 1));
         this.stored.get(node)?.add(index, rows.get(node));
       } else if (name === "state") {
-        const [, , key, promised, accepted, value, durable, guard] = event;
-        this.stateHistory(node, key).add(index, { promised, accepted, value, durable, guard, index });
-      } else if (name === "node") this.addRole(index, event);
+        const [, , key, promised, accepted, value, place, guard] = event;
+        const state = { promised: promised ?? "-", accepted: accepted ?? "-", value, guard, index };
+        this.addState(node, key, state, place, turns.get(index));
+      } else if (name === "node") this.addRole(index, event, turns.get(index));
       else if (name === "chosen") {
         const [, key, version, value, holders] = event;
         if (!this.chosen.has(key)) this.chosen.set(key, new History());
@@ -143,8 +185,15 @@ class Reel {
       } else if (name === "failure") this.addFailure(index, event);
     });
     for (const kind of [this.flights, this.calls, this.rows, this.faults]) kind.seal(this.length);
-    // Entries that were sent before the trace begins are at least as old as those after them.
-    for (let index = this.terms.length - 2; index > 0; index -= 1) this.terms[index] ??= this.terms[index + 1];
+    this.markStaleRejections();
+  }
+
+  // A Rejected message does not give its reason. If its recipient does not lead the message's term, the reason is the term.
+  markStaleRejections() {
+    for (const frame of this.frames) {
+      const isStale = (message) => message.kind === "Rejected" && this.leaders.get(message.term) !== frame.target;
+      frame.messages = frame.messages.map((message) => (isStale(message) ? { ...message, stale: true } : message));
+    }
   }
 
   // Which event ends what others begin.
@@ -182,7 +231,7 @@ class Reel {
     frame.ballot = this.ballotOf(frame);
     this.frames[number] = frame;
     for (const message of frame.messages) {
-      for (const entry of message.entries ?? []) this.terms[entry.index] = entry.term ?? message.term;
+      if (message.kind === "Vote" && message.granted && !message.trial) this.votes.add(`${source} ${target} ${message.term}`);
     }
     const arrivals = ends.frames.get(number) ?? [];
     // A frame that the network doubled arrives twice: two flights, one start.
@@ -204,12 +253,25 @@ class Reel {
     this.failures.push(index);
   }
 
-  addRole(index, event) {
-    const [, node, role, term, leader, last, committed, applied, durable] = event;
-    const state = { role, term, leader, last, committed, applied, durable, index };
-    this.roles.get(node)?.add(index, state);
-    if (durable) this.durableRoles.get(node)?.add(index, state);
-    if (role === "leader") this.leaders.set(term, node);
+  // `key` is null for the state of a Raft node itself.
+  addState(node, key, state, place, turn) {
+    const memory = key === null ? this.roles.get(node) : this.stateHistory(node, key);
+    const disk = key === null ? this.durableRoles.get(node) : this.diskHistory(node, key);
+    if (!memory) return;
+    if (place === IN_MEMORY) this.writes.set(state.index, { node, key, before: memory.values.at(-1), after: state, turn });
+    if (place !== ON_DISK) memory.add(turn, state);
+    if (place !== IN_MEMORY) disk.add(turn, state);
+  }
+
+  addRole(index, event, turn) {
+    const [, node, role, term, leader, last, lastTerm, committed, applied, place] = event;
+    const state = { role, term, leader, last, lastTerm, committed, applied, index };
+    const before = this.roles.get(node)?.values.at(-1);
+    this.addState(node, null, state, place, turn);
+    if (leader) this.leaders.set(term, leader);
+    if (role === "leader" && lastTerm === term && before?.role && before.lastTerm < term) {
+      this.termStarts.set(term, { index: before.last + 1, before: before.lastTerm });
+    }
   }
 
   // The ballot, or the term, whose colour a frame has.

@@ -2,7 +2,8 @@
 
 The conversion adds the following:
 - Replies get the key and ballot of their request. In the trace they carry only a batch number.
-- A state change appears twice: in memory, and again when its journal row is durable.
+- An `Accepted` reply names only the proposals that its frame does not refuse.
+- A state change appears twice: in memory, and again when its journal row is durable. Memory may have moved on by then.
 - A `chosen` event marks a value that a majority has durably accepted under one ballot.
 - A crash rolls back state that was not durable.
 """
@@ -22,6 +23,11 @@ _ACKNOWLEDGED_KEYS_MAX: Final = 6
 """Maximum keys listed for one acknowledgement."""
 _MESSAGES_MAX: Final = 40
 """Maximum messages shown for one frame."""
+
+# Where a node holds the state in a `state` or `node` event. reel.js has the same numbers.
+IN_MEMORY: Final = 0
+IN_BOTH: Final = 1
+ON_DISK: Final = 2
 
 Message = dict[str, Any]
 
@@ -119,8 +125,8 @@ class _Packer:
         self._committed: dict[int, int] = {}
         self._states: dict[tuple[int, str | None], list[Any]] = {}
         self._durable: dict[tuple[int, str | None], list[Any]] = {}
-        self._waiting: dict[int, dict[str | None, int]] = {}
-        """For each node, the keys whose state is not yet durable, with their journal sequence numbers."""
+        self._waiting: dict[int, dict[str | None, dict[int, list[Any]]]] = {}
+        """For each node and key, the states that are not yet durable, by journal sequence number."""
         self._values: dict[tuple[str, str], Any] = {}
         self._chosen: dict[str, tuple[int, int, int]] = {}
         self._handlers: dict[str, Callable[[Event], None]] = {
@@ -166,7 +172,10 @@ class _Packer:
     def _catch_up(self) -> None:
         """Emit the state at the start of the selected time range."""
         for (node, key), state in self._states.items():
-            self._show_state(node, key, state, key not in self._waiting.get(node, {}))
+            pending = key in self._waiting.get(node, {})
+            if pending and (node, key) in self._durable:
+                self._show_state(node, key, self._durable[node, key], ON_DISK)
+            self._show_state(node, key, state, IN_MEMORY if pending else IN_BOTH)
 
     def _emit(self, name: str, *fields: Any) -> None:
         if self._silent:
@@ -188,6 +197,9 @@ class _Packer:
     def _start(self, event: Event) -> None:
         node = event["node"]
         self._journaled[node] = self._committed[node] = 0
+        # The new process numbers its rows and batches from the beginning.
+        self._waiting.pop(node, None)
+        self._requests = {batch: asked for batch, asked in self._requests.items() if batch[0] != node}
         self._emit("start", node, event["incarnation"])
 
     def _crash(self, event: Event) -> None:
@@ -196,7 +208,7 @@ class _Packer:
         self._journaled[node] = self._committed[node] = 0
         for key in self._waiting.pop(node, {}):
             state = self._states[node, key] = self._durable.get((node, key), [None] * len(self._states[node, key]))
-            self._show_state(node, key, state, True)
+            self._show_state(node, key, state, IN_BOTH)
 
     def _journal(self, event: Event) -> None:
         self._journaled[event["node"]] = event["sequence"]
@@ -207,9 +219,13 @@ class _Packer:
         self._committed[node] = sequence
         self._emit("commit", node, sequence)
         waiting = self._waiting.get(node, {})
-        for key in [key for key, row in waiting.items() if row <= sequence]:
-            del waiting[key]
-            self._on_disk(node, key)
+        written = {}
+        for key, rows in list(waiting.items()):
+            for row in [row for row in rows if row <= sequence]:
+                written[key] = rows.pop(row)
+            if not rows:
+                del waiting[key]
+        self._store(node, written)
 
     def _state(self, event: Event) -> None:
         node, key = event["node"], event.get("key")
@@ -225,30 +241,35 @@ class _Packer:
                 # Raft key state comes from committed entries, which are already durable.
                 state = ["-", str(event.get("version", "-")), _cut(event.get("value")), _cut(event.get("guard"))]
                 self._states[node, key] = state
-                self._on_disk(node, key)
+                self._store(node, {key: state})
                 return
         else:
-            state = [event.get(name) for name in ("role", "term", "leader", "last", "committed", "applied")]
+            names = ("role", "term", "leader", "last", "last_term", "committed", "applied")
+            state = [event.get(name) for name in names]
         self._states[node, key] = state
         row = self._journaled.get(node, 0)
         if row > self._committed.get(node, 0):
-            self._waiting.setdefault(node, {})[key] = row
-            self._show_state(node, key, state, False)
+            self._waiting.setdefault(node, {}).setdefault(key, {})[row] = state
+            self._show_state(node, key, state, IN_MEMORY)
         else:
-            self._on_disk(node, key)
+            self._store(node, {key: state})
 
-    def _on_disk(self, node: int, key: str | None) -> None:
-        state = self._durable[node, key] = self._states[node, key]
-        self._show_state(node, key, state, True)
-        if key is not None and state[0] != "-":
-            self._choose(key, str(state[1]))
+    def _store(self, node: int, states: dict[str | None, list[Any]]) -> None:
+        """Record that these states have reached the node's disk together."""
+        for key, state in states.items():
+            self._durable[node, key] = state
+            self._show_state(node, key, state, ON_DISK if key in self._waiting.get(node, {}) else IN_BOTH)
+        # A `chosen` event begins a new step of the film, so it must not come between the states.
+        for key, state in states.items():
+            if key is not None and state[0] != "-":
+                self._choose(key, str(state[1]))
 
-    def _show_state(self, node: int, key: str | None, state: Sequence[Any], durable: bool) -> None:
+    def _show_state(self, node: int, key: str | None, state: Sequence[Any], place: int) -> None:
         if key is None:
-            self._emit("node", node, *state, int(durable))
+            self._emit("node", node, *state, place)
         else:
             *fields, guard = state
-            self._emit("state", node, key, *fields, int(durable), *([guard] if isinstance(guard, str) else []))
+            self._emit("state", node, key, *fields, place, *([guard] if isinstance(guard, str) else []))
 
     def _choose(self, key: str, accepted: str) -> None:
         """Emit `chosen` for the highest sequence number that a majority has durably reached under this ballot."""
@@ -278,10 +299,13 @@ class _Packer:
         said: list[int] = []
         concerns = self._cut.keys is None
         parts = event["messages"]
+        refusals = [part for part in parts if isinstance(part, dict) and part.get("kind") == "Refused"]
         for part in parts[:_MESSAGES_MAX]:
             if not isinstance(part, dict) or not isinstance(part.get("kind"), str):
                 continue
-            message = self._resolved(part, source, target)
+            message = self._resolved(part, source, target, refusals)
+            if message is None:
+                continue
             keys = _keys_of(message)
             if self._cut.keys is not None:
                 if not (self._cut.keys & keys) and keys:
@@ -308,8 +332,11 @@ class _Packer:
         if number is not None:
             self._emit("drop", number, event["reason"])
 
-    def _resolved(self, part: Message, source: int, target: int) -> Message:
-        """Return the message with long values truncated and, for a reply, its request's key and ballot added."""
+    def _resolved(self, part: Message, source: int, target: int, refusals: list[Message]) -> Message | None:
+        """Return the message with long values truncated and, for a reply, its request's key and ballot added.
+
+        Returns None for an `Accepted` that accepts nothing, because `refusals` cover its whole batch.
+        """
         message = {name: _cut(value) for name, value in part.items()}
         kind, batch = message["kind"], message.get("batch")
         if batch is None:
@@ -328,6 +355,11 @@ class _Packer:
             about = [each for each in requests if wanted is None or each["kind"] == wanted]
             if kind == "Refused":
                 about = [each for each in requests if each.get("key") == message.get("key")]
+            elif kind == "Accepted" and about:
+                refused = [_cut(each.get("key")) for each in refusals if each.get("batch") == batch]
+                about = [each for each in about if each.get("key") not in refused]
+                if not about:
+                    return None
             elif index is not None:
                 about = about[index : index + 1]
             if len(about) == 1:

@@ -3,6 +3,9 @@
 const ROW = 21;
 const HEAD = 31;
 const FOOT = 27;
+const ENTRY = 11;
+const LAYER_GAP = 4;
+const ROWS_MIN = 2; // So that a film about a second key shows it.
 const SLOT = 27;
 const SLOTS_MAX = 5;
 const LINK_GAP = 9;
@@ -31,35 +34,45 @@ class Stage {
     const [width, height] = [Math.max(240, box.width), Math.max(200, box.height)];
     this.canvas.width = Math.round(width * ratio);
     this.canvas.height = Math.round(height * ratio);
-    // Few nodes on a large screen are drawn larger, many smaller.
-    const size = this.reel.nodes.length;
-    const [wanted, high] = size <= 3 ? [900, 360] : size <= 6 ? [1160, 470] : [1640, 760];
-    this.zoom = clamp(Math.min(width / wanted, height / high), size > 6 ? 0.6 : 1, 1.45);
+    const { nodes, calls, keys } = this.reel;
+    const size = nodes.length;
+    this.slots = new Map(nodes.map((node) => [node, 0]));
+    for (const call of calls.items) {
+      if (this.slots.has(call.node)) this.slots.set(call.node, Math.max(this.slots.get(call.node), Math.min(SLOTS_MAX, call.slot + 1)));
+    }
+    // Where clients have no room beside their nodes, they are below.
+    this.narrow = width < (size <= 3 ? 1000 : 700);
+    this.below = this.narrow ? Math.max(0, ...nodes.slice(1).map((node) => this.slots.get(node))) * SLOT + 6 : 0;
+    // The ring's height, in cards.
+    this.storeys = size <= 2 ? 1.35 : size === 3 ? 2.2 : size <= 6 ? 2.9 : 3.9;
+    // Few nodes on a large screen are drawn larger, many smaller. In a low window, all shrink until the cards fit.
+    const [wanted, high] = size <= 3 ? [this.narrow ? 780 : 1040, 360] : size <= 6 ? [1160, 470] : [1640, 760];
+    const needed = this.storeys * this.heightOfCard(Math.min(ROWS_MIN, keys.length)) + this.below + 28;
+    const preferred = clamp(Math.min(width / wanted, height / high), size > 6 ? 0.6 : 1, 1.45);
+    this.zoom = clamp(height / needed, 0.6, preferred);
     this.width = width / this.zoom;
     this.height = height / this.zoom;
     this.context.setTransform(ratio * this.zoom, 0, 0, ratio * this.zoom, 0, 0);
     this.arrange();
   }
 
+  heightOfCard(rows) {
+    return HEAD + (this.reel.paxos ? 15 : 32) + rows * ROW + FOOT + 3;
+  }
+
   arrange() {
-    const { width, height, reel } = this;
+    const { width, height, reel, narrow, below } = this;
     const { nodes } = reel;
-    const narrow = width < 700;
-    this.cardWidth = clamp(width * (narrow ? 0.3 : 0.21), 150, 206);
-    this.clientWidth = narrow ? this.cardWidth : clamp(width * 0.17, 110, 186);
-    const storeys = nodes.length <= 2 ? 1 : nodes.length <= 6 ? 2 : 3;
-    const log = reel.paxos ? 15 : 32;
-    this.rowsMax = clamp(Math.floor(((height - 36) / (storeys + (nodes.length > 3 ? 0.9 : 0.35)) - HEAD - FOOT - log) / ROW), 1, nodes.length > 6 ? 3 : 5);
-    this.cardHeight = HEAD + log + this.keys().length * ROW + FOOT + 3;
-    this.slots = new Map(nodes.map((node) => [node, 0]));
-    for (const call of reel.calls.items) {
-      if (this.slots.has(call.node)) this.slots.set(call.node, Math.max(this.slots.get(call.node), Math.min(SLOTS_MAX, call.slot + 1)));
-    }
+    // A Paxos card has room for two values of a key: the one on disk and the one in memory.
+    const roomy = reel.paxos && nodes.length <= 3;
+    this.cardWidth = clamp(width * (narrow ? 0.3 : 0.21) * (roomy ? 1.15 : 1), 150, roomy ? 244 : 206);
+    this.clientWidth = narrow ? clamp(width / 2 - this.cardWidth / 2 - 36, 150, this.cardWidth) : clamp(width * 0.17, 110, 186);
+    this.entriesMax = Math.floor((this.cardWidth - 24 - 44) / ENTRY);
+    this.rowsMax = clamp(Math.floor(((height - below - 36) / this.storeys - this.heightOfCard(0)) / ROW), ROWS_MIN, nodes.length > 6 ? 3 : 5);
+    this.cardHeight = this.heightOfCard(this.keys().length);
     this.cards = new Map();
     const places = ring(nodes.length);
     const reachX = Math.max(this.cardWidth * 0.55, width / 2 - this.cardWidth / 2 - (narrow ? 14 : this.clientWidth + 40));
-    // Where clients have no room beside their nodes, they are below.
-    const below = narrow ? Math.max(0, ...nodes.slice(1).map((node) => this.slots.get(node))) * SLOT + 6 : 0;
     const reachY = Math.max(0, (height - below) / 2 - this.cardHeight / 2 - 14);
     nodes.forEach((node, number) => {
       const [x, y] = places[number];
@@ -104,7 +117,9 @@ class Stage {
       const line = card.x - 5;
       return { x: card.x, y, width, from: [line, y], to: [line, card.y + cardHeight - 8] };
     }
-    const y = card.centreY + (call.slot - (this.slots.get(call.node) - 1) / 2) * SLOT;
+    const slots = this.slots.get(call.node);
+    const middle = clamp(card.centreY, (slots * SLOT) / 2, this.height - (slots * SLOT) / 2);
+    const y = middle + (call.slot - (slots - 1) / 2) * SLOT;
     const end = clamp(y, card.y + 10, card.y + cardHeight - 10);
     if (card.side === "right") {
       const x = card.x + cardWidth + 30;

@@ -1,11 +1,11 @@
 """Trace animations in a real browser: no console errors, no network requests, and consistent seeking."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.browser import Page, page_or_skip
+from harness.browser import Page
 
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.trace import Trace
@@ -16,37 +16,10 @@ from paxoskv.wire.trace.reading import Event
 
 Show = Callable[..., None]
 
-READY = """new Promise((done) => {
-  const wait = () => (film.ready && film.painted > 0 && !film.scheduled ? done() : setTimeout(wait, 5));
-  wait();
-})"""
 FRAME = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))"
 # Captures the visible state at the current position.
 SEEN = """film.stages.map((stage) => stage.canvas.toDataURL()).join()
   + byId("stages").innerText + byId("time").innerText"""
-
-
-@pytest.fixture(scope="module")
-def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
-    with page_or_skip(tmp_path_factory.mktemp("profile")) as opened:
-        yield opened
-
-
-@pytest.fixture
-def show(page: Page, tmp_path: Path) -> Iterator[Show]:
-    """Open an animation, and check afterwards that the browser reported no errors."""
-    path = tmp_path / "film.html"
-
-    def open_film(*reels: Reel) -> None:
-        write_html(path, reels)
-        page.open(path)
-        page.run(READY)
-
-    page.complaints.clear()
-    page.fetched.clear()
-    yield open_film
-    assert page.complaints == []
-    assert {url for url in page.fetched if not url.startswith("data:")} == {path.absolute().as_uri()}
 
 
 def scenario(name: str, mode: str = "paxos") -> Reel:
@@ -177,7 +150,9 @@ def test_seeking_matches_playback(page: Page, show: Show, seed: int, mode: str) 
           const held = new Map();
           reel.events.forEach((event, index) => {
             if (event[0] !== "state") return;
-            held.set(`${event[1]} ${event[2]}`, event);
+            if (event[6] !== ON_DISK) held.set(`${event[1]} ${event[2]}`, event);
+            // The states of one iteration appear together.
+            if (reel.events[index + 1]?.[0] === "state") return;
             for (const node of reel.nodes) for (const key of reel.keys) {
               const expected = held.get(`${node} ${key}`);
               const found = reel.stateHistory(node, key).at(index + 1);

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from paxoskv.tools.film import Cut, Reel, make_reel
+from paxoskv.tools.film.reel import IN_BOTH, IN_MEMORY, ON_DISK
 from paxoskv.tools.film.scenarios import perform
 from paxoskv.wire.trace.reading import Event
 
@@ -65,18 +66,49 @@ def test_a_state_becomes_durable_when_its_row_commits() -> None:
         journal(1, 1), state(1, "1.1"), journal(1, 2), state(1, "1.1", "1.1/1", "v"), commit(1, 1), commit(1, 2)
     )
     assert of(film, "state") == [
-        [1, "a", "1.1", "-", None, 0],
-        [1, "a", "1.1", "1.1/1", "v", 0],
-        [1, "a", "1.1", "1.1/1", "v", 1],
+        [1, "a", "1.1", "-", None, IN_MEMORY],
+        [1, "a", "1.1", "1.1/1", "v", IN_MEMORY],
+        [1, "a", "1.1", "-", None, ON_DISK],
+        [1, "a", "1.1", "1.1/1", "v", IN_BOTH],
     ]
-    assert [event[0] for event in film.events][-3:] == ["commit", "commit", "state"], (
-        "an earlier row does not make it durable"
-    )
+    assert [event[0] for event in film.events][-4:] == ["commit", "state", "commit", "state"]
 
 
 def test_crash_rolls_back_volatile_state() -> None:
     film = reel(journal(1, 1), state(1, "1.1"), commit(1, 1), journal(1, 2), state(1, "2.2"), {"e": "crash", "node": 1})
     assert of(film, "state")[-1] == [1, "a", "1.1", "-", None, 1]
+
+
+def test_a_row_is_durable_although_memory_has_moved_on() -> None:
+    events = [journal(1, 1), state(1, "1.1"), journal(1, 2), state(1, "2.2"), commit(1, 1)]
+    assert of(reel(*events, {"e": "crash", "node": 1}), "state")[-1] == [1, "a", "1.1", "-", None, IN_BOTH]
+    assert of(reel(*events, journal(2, 1), cut=Cut(5.5)), "state") == [
+        [1, "a", "1.1", "-", None, ON_DISK],
+        [1, "a", "2.2", "-", None, IN_MEMORY],
+    ]
+
+
+def test_an_acceptance_leaves_out_the_refused_proposals() -> None:
+    accepts = [{"kind": "Accept", "batch": 7, "key": key, "ballot": "1.1/1", "value": "v"} for key in "ab"]
+
+    def reply(refused: str) -> list[tuple[str, str]]:
+        refusals = [{"kind": "Refused", "batch": 7, "key": key, "promised": "2.2"} for key in refused]
+        answers = [{"kind": "Accepted", "batch": 7}, *refusals]
+        film = reel({**send(1, 1, 2), "messages": accepts}, {**send(2, 2, 1), "messages": answers})
+        return [(film.messages[each]["kind"], film.messages[each]["key"]) for each in of(film, "send")[1][4]]
+
+    assert reply("a") == [("Accepted", "b"), ("Refused", "a")]
+    assert reply("ab") == [("Refused", "a"), ("Refused", "b")]
+
+
+def test_a_reply_is_not_matched_with_a_request_from_before_a_restart() -> None:
+    film = reel(
+        send(1, 1, 2, kind="Read", batch=1, key="a"),
+        {"e": "start", "node": 1, "incarnation": 2},
+        send(2, 1, 2, kind="Read", batch=1, key="b"),
+        send(3, 2, 1, kind="Version", batch=1, index=0, accepted="-"),
+    )
+    assert film.messages[-1]["key"] == "b"
 
 
 def test_a_value_is_chosen_once_a_majority_has_stored_it_under_one_ballot() -> None:
