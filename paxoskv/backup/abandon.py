@@ -6,10 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.client.client import Client
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError
 from paxoskv.wire import backup as wire
 
 _REPORT_S: Final = 1.0
@@ -17,28 +15,14 @@ _REPORT_S: Final = 1.0
 
 async def abandon_restore(kv: Client, report: Callable[[str], None]) -> wire.RestoreProgress:
     """Return the record of the last restore, which is `abandoned` unless there was none or it had finished."""
-    try:
-        members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
-    except CallsUnsupported:
-        raise BadRequest("the cluster runs release 2b23b98, which has no restores") from None
-    last = await _end_restore(kv, members)
+    members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
+    last = await call(kv, wire.ABANDON_RESTORE, None, wire.RestoreProgress, is_write=True)
     if last.abandoned:
         # A node that cannot confirm stops writing by itself within this time.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wire.STEP_S_MAX):
                 await _drain_nodes(kv, members, report)
     return last
-
-
-async def _end_restore(kv: Client, members: tuple[int, ...]) -> wire.RestoreProgress:
-    """Ask any node and, if its release lacks the call, each member in turn."""
-    for node in (None, *members):
-        try:
-            return await call(kv, wire.ABANDON_RESTORE, None, wire.RestoreProgress, node=node, is_write=True)
-        except PaxosKVError as error:
-            if type(error) is not BadRequest and not (node and isinstance(error, NotReached)):
-                raise
-    raise BadRequest("no reachable node runs a release that can abandon a restore; upgrade one, or finish the restore")
 
 
 async def _drain_nodes(kv: Client, members: tuple[int, ...], report: Callable[[str], None]) -> None:

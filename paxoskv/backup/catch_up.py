@@ -13,7 +13,7 @@ from typing import Final
 
 from paxoskv.backup.changes import Changes
 from paxoskv.backup.pages import read_decided_keys
-from paxoskv.backup.reports import OlderMember, Reports, ReportsIncomplete, may_have_transactions, run_all
+from paxoskv.backup.reports import Reports, ReportsIncomplete, may_have_transactions, run_all
 from paxoskv.backup.retrying import TRANSIENT
 from paxoskv.client.client import Client
 from paxoskv.transactions.reports import DELAY_S_MAX, UNDELAYED_S_MIN
@@ -78,7 +78,7 @@ class CatchUp:
                 await self._converge()
         except ReportsIncomplete as error:
             self._problem = str(error)
-        await self._judge()  # The last older member may have been upgraded during the scan.
+        await self._judge()  # Transactions may have turned on during the scan.
 
     async def close(self) -> None:
         """End the reports."""
@@ -87,8 +87,7 @@ class CatchUp:
     async def _give_up(self, error: ReportsIncomplete) -> None:
         self._problem = str(error)
         await self.close()
-        if not isinstance(error, OlderMember):
-            await self._judge()
+        await self._judge()
 
     async def _judge(self) -> None:
         if self._problem and not self.doubt and await may_have_transactions(self._kv):

@@ -1,8 +1,6 @@
 """The reads of a backup. They return expiry times, wait for a slow link, and are repeated after transient errors."""
 
-from bisect import bisect_left
 from functools import partial
-from operator import itemgetter
 
 from paxoskv.backup.transfers import transfer_with_retries
 from paxoskv.client.client import Client
@@ -12,39 +10,31 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.core.scan import prefix_end
 from paxoskv.wire import backup as wire
 
-Page = tuple[list[wire.Entry], bytes | None, int | None]
+Page = tuple[list[wire.Entry], bytes | None, int]
 """Entries, the next cursor and the page's version bound."""
 
 
 async def read_page(kv: Client, cursor: bytes | None, prefix: bytes = b"") -> Page:
-    """Return one page of a scan of the keys with a prefix.
-
-    The first and last cursors are None, and so is the bound from a node of an older release.
-    """
+    """Return one page of a scan of the keys with a prefix. The first and last cursors are None."""
     request = ScanPage(prefix, prefix_end(prefix), cursor, False, None)
     _, bound, entries, following = await transfer_with_retries(kv, partial(kv._send, request), kv._timeout)
-    return entries, following, int.from_bytes(bound, "big") if bound else None
+    return entries, following, int.from_bytes(bound, "big")
 
 
 async def read_checked_page(kv: Client, start: bytes | None, end: bytes | None, awaits_decisions: bool) -> Page:
-    """Like `read_page`, for a range. The cursors are keys. Nodes without transactions refuse it.
+    """Like `read_page`, for a range. The cursors are keys.
 
-    The node waits for undecided transactions (X19) if `awaits_decisions` is set. It verifies its index if
-    `Source.checks_index` says so.
+    The node waits for undecided transactions (X19) if `awaits_decisions` is set. It also verifies its index.
     """
     request = wire.ReadPage(start or b"", node_timeout_ms(kv._timeout), awaits_decisions, end)
     page = await transfer_with_retries(
         kv, lambda seconds: call(kv, wire.READ_PAGE, request, wire.Page, timeout=seconds), kv._timeout
     )
-    entries, following = page.entries, page.following
-    if end is not None:  # Releases up to 0.4.0 ignore it.
-        del entries[bisect_left(entries, end, key=itemgetter(0)) :]
-        following = following if following is not None and following < end else None
-    return entries, following, page.version_bound
+    return page.entries, page.following, page.version_bound
 
 
 async def find_splits(kv: Client, after: bytes) -> list[bytes]:
-    """Return keys that are a few pages apart, from any node's index. Releases up to 0.4.0 refuse it."""
+    """Return keys that are a few pages apart, from any node's index."""
     return await call(kv, wire.FIND_SPLITS, after, list[bytes])
 
 

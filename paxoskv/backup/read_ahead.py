@@ -39,10 +39,10 @@ class _Part(NamedTuple):
 class ReadAhead:
     """One scan of all keys."""
 
-    def __init__(self, read: ReadPage, find_splits: FindSplits | None) -> None:
-        """`find_splits` must be None unless the cursors of `read` are keys."""
+    def __init__(self, read: ReadPage, find_splits: FindSplits) -> None:
+        """The cursors of `read` must be keys."""
         self._read = read
-        self._find_splits = find_splits
+        self._find_splits: FindSplits | None = find_splits
         self._parts: deque[_Part] = deque()
         """In key order, with no gaps between their ranges."""
         self._rest: bytes | None = None
@@ -98,7 +98,7 @@ class ReadAhead:
             found = await find_splits(after)
         self._splits += found
         if not found:
-            self._find_splits = None  # The end is near, or the node has failed, or it runs an older release.
+            self._find_splits = None  # The end is near, or the node has failed.
 
     def _start(self, start: bytes | None, end: bytes | None) -> _Part:
         return _Part(asyncio.create_task(self._read_part(start, end)), end)

@@ -9,10 +9,9 @@ from typing import Final
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.backup.transfers import transfer
 from paxoskv.client.client import Client
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import BadRequest, PaxosKVError
+from paxoskv.core.errors import PaxosKVError
 from paxoskv.wire import backup as wire
 
 # A backup goes on without a member that is down, so it does not wait long to find that out.
@@ -26,10 +25,6 @@ _MAP_CHANGED: Final = "the cluster map changed"
 
 class ReportsIncomplete(Exception):
     """A transaction may commit without being reported. The message says why."""
-
-
-class OlderMember(ReportsIncomplete):
-    """A member's release has no transactions."""
 
 
 class Reports:
@@ -61,10 +56,7 @@ class Reports:
             opening = call(self._kv, wire.OPEN_REPORT, None, wire.OpenedReport, node=node, timeout=_CONTACT_S_MAX)
             self._opened[node], self._parts[node] = await _from_member(node, opening), 0
 
-        try:
-            current = await _read_map(self._kv)
-        except CallsUnsupported:
-            raise OlderMember("a node ran an older release") from None
+        current = await _read_map(self._kv)
         self.members = current.ids
         await run_all(map(open_report, self.members))
         views = [opened.peers for opened in self._opened.values()]
@@ -112,28 +104,20 @@ class Reports:
 async def may_have_transactions(kv: Client) -> bool:
     """Return False only if no member can have enabled transactions so far. A feature is never disabled again."""
 
-    async def ask(node: int) -> bool | ReportsIncomplete:
+    async def ask(node: int) -> bool:
         try:
-            asking = call(kv, wire.HAS_TRANSACTIONS, None, bool, node=node, timeout=_CONTACT_S_MAX)
-            return await _from_member(node, asking)
-        except ReportsIncomplete as error:
-            return error
+            return await call(kv, wire.HAS_TRANSACTIONS, None, bool, node=node, timeout=_CONTACT_S_MAX)
+        except TRANSIENT:
+            return True  # A silent member may be the first to have enabled the feature.
 
-    try:
-        members = (await _read_map(kv)).ids
-    except CallsUnsupported:
-        return False
-    tasks = [asyncio.create_task(ask(node)) for node in members]
-    answers: list[bool | ReportsIncomplete] = []
+    tasks = [asyncio.create_task(ask(node)) for node in (await _read_map(kv)).ids]
     try:
         for task in asyncio.as_completed(tasks):
-            if (answer := await task) is True:
+            if await task:
                 return True
-            answers.append(answer)
     finally:
         await _cancel(tasks)
-    # A silent member may be the first to have enabled the feature, unless an older one prevents that.
-    return any(answers) and not any(isinstance(answer, OlderMember) for answer in answers)
+    return False
 
 
 async def run_all(steps: Iterable[Awaitable[None]]) -> None:
@@ -160,7 +144,3 @@ async def _from_member[T](node: int, calling: Awaitable[T]) -> T:
         return await calling
     except TRANSIENT as error:
         raise ReportsIncomplete(f"node {node} did not answer") from error
-    except BadRequest as error:
-        if isinstance(error, CallsUnsupported) or "unknown call" in str(error):
-            raise OlderMember(f"node {node} ran an older release") from error
-        raise

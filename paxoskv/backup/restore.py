@@ -1,6 +1,5 @@
 """Verifies a backup and sends it to a cluster. `server.admin.restore_calls` is the other side."""
 
-import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator
@@ -10,10 +9,8 @@ from paxoskv.backup import file, versions
 from paxoskv.backup.loader import CALL_TIMEOUT_S, Loader
 from paxoskv.backup.retrying import TRANSIENT
 from paxoskv.client.client import Client
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.requests.rpc import call
-from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import BadRequest, OutcomeUnknown, StorageError
+from paxoskv.core.errors import OutcomeUnknown, StorageError
 from paxoskv.wire import backup as wire
 
 _STATUS_TIMEOUT_S: Final = 2.0
@@ -48,15 +45,9 @@ class Restore:
         contents = self.contents
         age_ms = versions.current_time_ms(await kv.status(timeout=_STATUS_TIMEOUT_S)) - contents.header.created_ms
         version_floor = versions.choose_version_floor(contents.trailer.highest_version, age_ms, version_floor_min)
-        try:
-            run = await _choose_run_id(kv)
-            begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value, run)
-            resumed_at = await call(kv, wire.BEGIN_RESTORE, begin, int, timeout=CALL_TIMEOUT_S)
-        except CallsUnsupported:
-            raise BadRequest(
-                "the cluster runs release 2b23b98, which cannot load a backup; restore into a cluster of a later "
-                "release (docs/guides/upgrade.md in the paxoskv source)"
-            ) from None
+        run = os.urandom(16)
+        begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value, run)
+        resumed_at = await call(kv, wire.BEGIN_RESTORE, begin, int, timeout=CALL_TIMEOUT_S)
         try:
             expired = await self._send_entries(kv, run, resumed_at)
         except TRANSIENT as error:
@@ -84,15 +75,6 @@ class Restore:
     async def _advance(self, loader: Loader) -> None:
         await loader.wait_for_oldest()
         self._report(f"restored {loader.done:,} of {self.contents.trailer.keys:,} keys")
-
-
-async def _choose_run_id(kv: Client) -> bytes:
-    """Return a new id, or none if some node would store the progress without it, which would lock this run out."""
-    members = ClusterMap.decode(await call(kv, "map", None, bytes, timeout=CALL_TIMEOUT_S)).ids
-    # A drain changes nothing, and exactly the releases that store the id have that call.
-    probes = [call(kv, wire.DRAIN_RESTORE, None, type(None), node=node, timeout=_STATUS_TIMEOUT_S) for node in members]
-    replies = await asyncio.gather(*probes, return_exceptions=True)
-    return b"" if any(type(reply) is BadRequest for reply in replies) else os.urandom(16)
 
 
 def _blocks_after(blocks: Iterable[list[wire.Entry]], skip: int) -> Iterator[list[wire.Entry]]:

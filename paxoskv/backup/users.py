@@ -9,16 +9,13 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from paxoskv.backup import file
 from paxoskv.backup.loader import CALL_TIMEOUT_S
-from paxoskv.backup.retrying import TRANSIENT
 from paxoskv.client.client import Client
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.nodes.credentials import PASSWORD_VARIABLE, USER_VARIABLE, Credentials
 from paxoskv.client.requests.rpc import call
-from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, PaxosKVError, PermissionDenied
 from paxoskv.wire import backup as wire
 from paxoskv.wire.security.users import UserTable
@@ -31,29 +28,17 @@ _PROBE_PAUSE_S: Final = 0.05
 _OPEN_KEYS: Final = "or add --without-users to let anyone read and change the keys"
 
 
-class _Answer(NamedTuple):
-    """The users, and the node that was asked for them. None stands for any node."""
-
-    table: UserTable
-    node: int | None
-
-
 async def has_users(kv: Client) -> bool:
-    """Whether the cluster has users. This works with every release, and needs no right."""
+    """Whether the cluster has users. This needs no right."""
     try:
         return bool(await call(kv, LIST, None, dict[str, ListedRights]))
-    except CallsUnsupported:
-        return False
     except _NOT_ADMIN:
         return True  # Without users, every client is an admin.
 
 
 async def _requires_login(kv: Client) -> bool:
     """Whether a cluster that has users refuses anonymous clients. `kv` must be an admin's."""
-    try:
-        return await call(kv, IS_LOGIN_REQUIRED, None, bool)
-    except BadRequest:  # A release without that call has no anonymous access either.
-        return True
+    return await call(kv, IS_LOGIN_REQUIRED, None, bool)
 
 
 async def read_users(kv: Client, omits_table: bool = False) -> file.Users:
@@ -63,26 +48,9 @@ async def read_users(kv: Client, omits_table: bool = False) -> file.Users:
     if omits_table:
         return file.Users(exist=True, omitted_reason="it was taken with --without-users")
     try:
-        answer = await _ask_upgraded_node(kv)
+        return file.Users.of(await call(kv, wire.READ_USERS, None, UserTable))
     except _NOT_ADMIN:
         return file.Users(exist=True, omitted_reason="only an admin may save them")
-    if answer is None:
-        return file.Users(exist=True, omitted_reason="no node of a release after 0.3.0 answered")
-    return file.Users.of(answer.table)
-
-
-async def _ask_upgraded_node(kv: Client) -> _Answer | None:
-    """Ask any node for the users and, if its release lacks the call, each member in turn."""
-    try:
-        return _Answer(await call(kv, wire.READ_USERS, None, UserTable), None)
-    except CallsUnsupported:
-        return None
-    except BadRequest:
-        members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
-    for node in members:
-        with contextlib.suppress(BadRequest, *TRANSIENT):
-            return _Answer(await call(kv, wire.READ_USERS, None, UserTable, node=node), node)
-    return None
 
 
 def require_users(users: file.Users) -> UserTable:
@@ -177,14 +145,7 @@ def _advise_without_login(login: Credentials, needed: str) -> str:
 
 
 async def _send_users(kv: Client, request: wire.RestoreUsers) -> wire.RestoredUsers:
-    if (answer := await _ask_upgraded_node(kv)) is None:
-        raise BadRequest(
-            "restoring users needs a node of a release after 0.3.0, and none answered; upgrade the cluster, or add "
-            "the users with `paxoskv user add` and restore with --without-users"
-        )
     try:
-        return await call(
-            kv, wire.RESTORE_USERS, request, wire.RestoredUsers, node=answer.node, timeout=CALL_TIMEOUT_S, is_write=True
-        )
+        return await call(kv, wire.RESTORE_USERS, request, wire.RestoredUsers, timeout=CALL_TIMEOUT_S, is_write=True)
     except OutcomeUnknown as error:
         raise OutcomeUnknown(f"the restore is incomplete ({error}); run it again to continue") from error

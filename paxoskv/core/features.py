@@ -36,10 +36,10 @@ ALL: Final = (
 )
 """The features that turn on by themselves."""
 
-OLDEST_PEER_RELEASE: Final = "0.5.0"
-"""A rolling upgrade starts from the previous release, so a node refuses peers that are older than this."""
+OLDEST_PEER_RELEASE: Final = "0.6.0"
+"""The previous release. Its nodes, clients and tools work with this one, and a node refuses peers that are older."""
 OLDEST_PEER_FEATURE: Final = REPLICA_CHECKSUMS
-"""A feature that this oldest release has introduced. Handshakes list features, and not releases."""
+"""The newest feature of that release. A request to join lists features, and no release."""
 
 LOGIN: Final = "login"
 """Enabled before the first user is added. It is not a capability: every release with USERS supports it."""

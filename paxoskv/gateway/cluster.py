@@ -225,9 +225,7 @@ class ClusterView:
         try:
             self.access.adopt(await rpc.call(self._client, OWN_RIGHTS, None, ListedRights, timeout=_READ_S))
         except errors.PaxosKVError as error:
-            # The call has no argument, so a connected node finds it bad only if its release does not know the call.
-            is_old_node = isinstance(error, errors.BadRequest) and self.is_connected
-            return None if is_old_node else error.with_traceback(None)
+            return error.with_traceback(None)
         return None
 
     def _report(self, error: errors.PaxosKVError | None) -> None:

@@ -8,8 +8,6 @@ from paxoskv.wire.client import TIMEOUT_MS_MAX
 from paxoskv.wire.security.users import UserTable
 
 SOURCE: Final = "backup.source"
-VERSIONS: Final = "backup.versions"
-FLOOR: Final = "backup.floor"
 HAS_TRANSACTIONS: Final = "backup.has-transactions"
 OPEN_REPORT: Final = "backup.open-report"
 TAKE_REPORT: Final = "backup.take-report"
@@ -40,8 +38,7 @@ VERSION_FLOOR_MAX: Final = 2**63 - 2**58
 Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 RunId = Annotated[bytes, Meta(max_length=16)]
-"""Identifies one run of the command. Release e889a799 neither sends nor stores it, so it is empty if the command or a
-node runs that release."""
+"""Identifies one run of the command. It is empty in a record that release e889a799 has stored."""
 Entry = tuple[Annotated[bytes, Meta(min_length=1)], bytes, Natural, Natural]
 """Key, value, version, and expiry in Unix milliseconds (0 for none)."""
 Block = Annotated[list[Entry], Meta(min_length=1, max_length=BLOCK_KEYS_MAX)]
@@ -54,11 +51,12 @@ class Source(Struct, frozen=True):
     """The cluster as seen by a user who may read every key."""
 
     replica_sets: tuple[tuple[int, ...], ...]
+    """Not used. The command of release 0.6.0 requires it."""
     version_floor: Natural
-    collected: Natural | None = None
-    """Bounds the versions of the tombstones that a quorum of each replica set has collected. Older nodes omit it."""
-    checks_index: bool = False
-    """Whether every node verifies its index for `ReadPage`, and honours `awaits_decisions`."""
+    collected: Natural
+    """Bounds the versions of the tombstones that a quorum of each replica set has collected."""
+    checks_index: bool = True
+    """Always true. Without it, the command of release 0.6.0 may use a scan that does not verify the nodes' indexes."""
 
 
 class Versions(Struct, frozen=True):
@@ -116,7 +114,7 @@ class ReadPage(Struct, frozen=True):
     timeout_ms: _TimeoutMs
     awaits_decisions: bool = True
     end: bytes | None = None
-    """The key before which the page must end. Releases up to 0.4.0 ignore it."""
+    """The key before which the page must end."""
 
 
 class Page(Struct, frozen=True):
@@ -182,10 +180,7 @@ class RestoreProgress(Struct, frozen=True):
     abandoned: bool = False
 
     def abandon(self) -> RestoreProgress:
-        """Return the record that ends this restore.
-
-        Older nodes ignore `abandoned`. The digest matches no file, so they refuse the remaining blocks too.
-        """
+        """Return the record that ends this restore. Its digest matches no file."""
         return RestoreProgress(bytes(32), self.keys, finished=True, run=self.run, abandoned=True)
 
 

@@ -18,8 +18,6 @@ from zlib import crc32
 from paxoskv.core.errors import ProtocolError
 from paxoskv.wire import framing
 
-CHECKSUMS: Final = "checksums"
-"""The capability of a node that seals its first frame, and sends and understands checked frames."""
 MISMATCH: Final = "a frame was damaged in transit; check the network between the two nodes"
 
 _MARK: Final = b"\xc1crc-32\xc1"

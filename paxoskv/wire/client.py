@@ -19,9 +19,8 @@
     [LEAVING]                       The node is stopping. Send nothing more, and close after the last reply.
     [GOODBYE, reason]               The node closes the connection.
 
-Trailing fields that have a default may be omitted. Version 4 adds negotiation, the cluster id, CALL, CANCEL and PING.
-A node reports an empty cluster id until it has one. A client may repeat HELLO to pin an id on an open connection.
-RECEIPT, and PING with keys, need the capability PROGRESS, and SETTLED needs SETTLED_IDS.
+Trailing fields that have a default may be omitted. A node reports an empty cluster id until it has one. A client may
+repeat HELLO to pin an id on an open connection. A node sends RECEIPT only to a client that offers PROGRESS.
 A node at its connection limit still admits a client that offers STATUS_ONLY, briefly and only to read the status.
 """
 
@@ -45,11 +44,11 @@ from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, Ver
 from paxoskv.wire.lock_queue import LOCK_QUEUES
 
 WIRE_VERSION: Final = 4
-LEGACY_VERSION: Final = 3
-"""The last version without negotiation. Its clients and nodes reject a HELLO with additional fields."""
-VERSIONS: Final = VersionRange(LEGACY_VERSION, WIRE_VERSION)
-LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
-"""Part of the GOODBYE with which a version 3 node rejects a newer HELLO. Reconnect with `pack_legacy_hello`."""
+VERSIONS: Final = VersionRange(WIRE_VERSION, WIRE_VERSION)
+NODE_TOO_OLD: Final = (
+    f"the node runs a release before {features.OLDEST_PEER_RELEASE}, which this one does not support; upgrade the "
+    "cluster with the commands of its own release (docs/guides/upgrade.md in the paxoskv source)"
+)
 
 CLUSTER_ID: Final = "cluster-id"
 PROGRESS: Final = "progress"
@@ -59,7 +58,9 @@ STANDBYS: Final = "standbys"
 STATUS_ONLY: Final = "status-only"
 WATCH_FEEDS: Final = "watch-feeds"
 """The capability of a node that can leave renewals and values out of a watch's batches."""
-CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, STANDBYS, WATCH_FEEDS, *features.ALL)
+NODE_CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, STANDBYS)
+"""What every supported node has, whichever features its cluster has enabled. The client refuses any other node."""
+CAPABILITIES: Final = (*NODE_CAPABILITIES, WATCH_FEEDS, *features.ALL)
 """The features that this release's client can use."""
 
 HELLO: Final = 0
@@ -156,7 +157,7 @@ class Page(Fields):
     id: int
     status: Number
     reason: bytes
-    """The error message or, on success, `ScanOperation.version_bound`, big-endian. Older nodes send nothing."""
+    """The error message or, on success, `ScanOperation.version_bound`, big-endian."""
     items: tuple[tuple[bytes, bytes | None, int, int], ...]
     """Key, value, version and expiry."""
     cursor: bytes | None
@@ -215,7 +216,7 @@ _ANSWERS: Final = Decoder(tuple[int, list[Answer]])
 
 
 class ClientHello(Extensible, frozen=True):
-    """A client's handshake. A version 3 client sends only the first field."""
+    """A client's handshake."""
 
     newest_version: Version
     oldest_version: Version | None = None
@@ -223,15 +224,14 @@ class ClientHello(Extensible, frozen=True):
     cluster_id: Token = ""
     """If set, the node executes requests from this connection only while it has the same cluster id."""
 
-    def negotiate_version(self) -> int:
-        """Return the version that this node uses with the client. Raises ProtocolError if there is none."""
+    def check_version(self) -> None:
+        """Raise ProtocolError unless the client speaks this node's version of the protocol."""
         offered = VersionRange(self.oldest_version or self.newest_version, self.newest_version)
-        version = VERSIONS.highest_common(offered)
-        if version is None:
+        if VERSIONS.highest_common(offered) is None:
+            older = "client" if offered.newest < VERSIONS.oldest else "node"
             raise ProtocolError(
-                f"this node speaks {VERSIONS} of the client protocol, not {offered}; upgrade the older side"
+                f"this node speaks {VERSIONS} of the client protocol, not {offered}; upgrade the {older}"
             )
-        return version
 
 
 class NodeHello(Extensible, frozen=True):
@@ -241,8 +241,8 @@ class NodeHello(Extensible, frozen=True):
     node: int
     key_bytes_max: int
     value_bytes_max: int
-    cluster_id: Token | None = None
-    """Empty until the node learns the id. None in version 3, which has no cluster ids."""
+    cluster_id: Token
+    """Empty until the node learns the id."""
     capabilities: Capabilities = ()
     """The features that the client offered and the cluster has enabled."""
     map_epoch: int = 0
@@ -250,7 +250,7 @@ class NodeHello(Extensible, frozen=True):
     wall_ms: int = 0
     """The node's wall clock when it sent this message."""
     address_digest: int = 0
-    """Identifies the client addresses in that map, which can change within an epoch. Older nodes do not send it."""
+    """Identifies the client addresses in that map, which can change within an epoch."""
     is_protected: bool = False
     """Whether the node refuses to be open to the network. A new node of its cluster adopts this."""
 
@@ -337,31 +337,19 @@ def pack_hello(cluster_id: str = "", is_status_only: bool = False) -> bytes:
     return framing.pack((HELLO, *astuple(ClientHello(VERSIONS.newest, VERSIONS.oldest, offered, cluster_id))))
 
 
-def pack_legacy_hello() -> bytes:
-    """Encode the only handshake that a version 3 node accepts."""
-    return framing.pack((HELLO, LEGACY_VERSION))
-
-
 def parse_hello(body: tuple[Any, ...]) -> ClientHello:
     """Decode a client's handshake. Raises ProtocolError."""
     return validate(body[1:], ClientHello, "HELLO")
 
 
-def pack_node_hello(hello: NodeHello, version: int = WIRE_VERSION) -> bytes:
-    """Encode a node's handshake in the negotiated version."""
-    if version == LEGACY_VERSION:
-        return framing.pack((HELLO, version, hello.cluster, hello.node, hello.key_bytes_max, hello.value_bytes_max))
-    return framing.pack((HELLO, version, *astuple(hello)))
+def pack_node_hello(hello: NodeHello) -> bytes:
+    """Encode a node's handshake."""
+    return framing.pack((HELLO, WIRE_VERSION, *astuple(hello)))
 
 
 def pack_requests(requests: Sequence[Request]) -> bytes:
     """Encode a REQUESTS frame. The caller keeps it within the frame limit."""
     return framing.pack((REQUESTS, requests))
-
-
-def pack_legacy_requests(requests: Sequence[Request]) -> bytes:
-    """Encode a REQUESTS frame for a version 3 node, which rejects the `retry` field."""
-    return framing.pack((REQUESTS, [astuple(request)[:-1] for request in requests]))
 
 
 def pack_answers(answers: Sequence[Answer]) -> bytes:

@@ -9,7 +9,7 @@ from paxoskv.wire.handshake import Extensible
 
 QUEUE_CALL: Final = "lock-queue"
 LOCK_QUEUES: Final = "lock-queues"
-"""A capability in both handshakes. Queues store nothing, so it is not a feature that a cluster enables for good."""
+"""A capability in the client's handshake. Queues store nothing, so it is not a feature that a cluster enables."""
 
 FIRST_ASKS_S: Final = 0.2
 """How often the first waiter of a queue shows that it is alive, while the lock may be free."""

@@ -62,13 +62,13 @@ class MemberList(Struct, frozen=True):
     shared_zones: list[str]
     members: list[MemberInfo]
     routing: str | None = None
-    """The routing setting. Release 0.2.0 has none."""
+    """The routing setting."""
     waiting_for: tuple[int, ...] = ()
-    """The nodes that hold up the move because they are unreachable or stuck. Releases up to 0.3.0 do not say."""
+    """The nodes that hold up the move because they are unreachable or stuck."""
     waiting_reason: str = ""
     """What is wrong with them, and what the operator can do."""
     margin_reason: str = ""
-    """What lowers `tolerated_failures` without showing in the members' states. Releases up to 0.5.0 do not say."""
+    """What lowers `tolerated_failures` without showing in the members' states."""
 
 
 class Remove(Struct, frozen=True, tag="remove"):
@@ -156,7 +156,7 @@ class Candidate(Struct, frozen=True):
     id: _Number = 0
     """The id that it asks for, or 0 for the next free one."""
     capabilities: Capabilities = features.BASELINE
-    """The features that it supports. Release e889a799 does not send them."""
+    """The features that it supports. The default lets a node that sends none learn that it is too old."""
 
 
 class JoinRequest(Struct, frozen=True):

@@ -23,15 +23,13 @@ from paxoskv.wire import checksums, framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.lock_queue import Ask, Place
-from paxoskv.wire.peer_refusal import OLD_RELEASE, RUNS_OLD_RELEASE, Incompatible, Refusal
+from paxoskv.wire.peer_refusal import OLD_RELEASE, REFUSAL_KINDS, RUNS_OLD_RELEASE, Incompatible, Refusal
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 from paxoskv.wire.vitals import Vitals
 
 VERSIONS: Final = VersionRange(10, 10)
 CAPABILITIES: tuple[str, ...] = features.ALL
 """The optional cluster features that this release supports; see `server.membership.cluster_state`."""
-RECEIPTS: Final = "receipts"
-"""The capability of a node that sends and understands `Receipt` and `Padding`. Release 0.5.0 checks for it."""
 
 PEER_HELLO: Final = 16
 FRAME: Final = 17
@@ -268,7 +266,8 @@ def pack_hello(hello: PeerHello) -> bytes:
 def pack_goodbye(error: ProtocolError, witness: PeerHello | None = None, with_kind: bool = False) -> bytes:
     """Encode ``[GOODBYE, reason]``, or for the refusal of a disk ``[GOODBYE, reason, is_id_taken, PeerHello]``.
 
-    `with_kind` appends the error's `Refusal`, after a PeerHello that may be nil. The recipient needs `REFUSAL_KINDS`.
+    `with_kind` appends the error's `Refusal`, after a PeerHello that may be nil. A node that is too old could not
+    read that, and so would not learn why it is refused.
     """
     if str(error) == _NOT_A_PEER:  # Probably a client with the wrong port, which accepts no third field.
         return framing.pack((GOODBYE, _NOT_A_PEER))
@@ -310,7 +309,7 @@ def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
 
 def check_release(hello: PeerHello) -> None:
     """Raise TooOld unless the sender's release can be a peer."""
-    if features.OLDEST_PEER_FEATURE not in hello.capabilities:
+    if REFUSAL_KINDS not in hello.capabilities:
         raise TooOld(f"node {hello.node} {RUNS_OLD_RELEASE}", OLD_RELEASE, hello.node)
 
 

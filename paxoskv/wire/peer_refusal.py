@@ -14,7 +14,8 @@ from paxoskv.core.features import OLDEST_PEER_RELEASE
 from paxoskv.wire.handshake import Extensible, Token
 
 REFUSAL_KINDS: Final = "refusal-kinds"
-"""The capability of a node that understands a `Refusal` in GOODBYE."""
+"""The capability of a node that understands a `Refusal` in GOODBYE. Release 0.6.0 has introduced it, so a peer without
+it is too old."""
 
 # Kinds that name a node.
 DIFFERENT_DISK: Final = "different-disk"
@@ -42,7 +43,7 @@ class Refusal(Extensible, frozen=True):
     """The cause of a failed handshake."""
 
     kind: Token = ""
-    """Empty if it is unknown, as from a peer of release 0.5.0. A later release may send other kinds."""
+    """Empty if it is unknown. A later release may send other kinds."""
     node: Annotated[int, Meta(ge=0, lt=256)] = 0
     """The node that needs the repair, or 0 if that is unknown."""
 

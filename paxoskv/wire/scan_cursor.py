@@ -1,13 +1,10 @@
 """The messages with which nodes share the positions of Redis SCAN cursors; see `frontends.redis.cursors`."""
 
-from typing import Annotated, Final
+from typing import Annotated
 
 from msgspec import Meta
 
 from paxoskv.wire.handshake import Extensible
-
-SCAN_CURSORS: Final = "scan-cursors"
-"""A capability in the peer handshake. Cursors are not stored, so it is not a feature that a cluster enables."""
 
 _Cursor = Annotated[int, Meta(gt=0, lt=2**53)]
 

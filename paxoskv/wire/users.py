@@ -10,7 +10,7 @@ from paxoskv.wire.security.users import Rights
 LOGIN: Final = "login"
 """Takes a user name and a password."""
 OWN_RIGHTS: Final = "user.own-rights"
-"""Returns the caller's `ListedRights`. Releases up to 0.4.0 lack it."""
+"""Returns the caller's `ListedRights`."""
 LIST: Final = "user.list"
 """Returns `ListedRights` by user name."""
 ADD: Final = "user.add"

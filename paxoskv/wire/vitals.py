@@ -37,7 +37,7 @@ class Condition(Struct):
     certificate_expires_at: float | None = None
     """Seconds since the Unix epoch."""
     certificate_warning_at: float | None = None
-    """From when the certificate counts as expiring. Releases up to 0.4.0 do not report this."""
+    """From when the certificate counts as expiring."""
     certificate_rejected: bool = False
     """The files in the TLS directory have failed validation."""
     protection: str = ""
@@ -99,7 +99,7 @@ class Vitals(Condition):
     stop_ticket: int = 0
     """Its place among the nodes that are about to stop, or 0. See `server.lifecycle.stop_gate`."""
     stop_clock: int | None = 0
-    """The highest stop ticket that it has heard of. A node of 0.5.0 reports None for its older peers."""
+    """The highest stop ticket that it has heard of."""
 
     def advance_stop_clock(self, peers: Iterable[Vitals]) -> None:
         """Raise the stop clock to those in the peers' heartbeats."""

@@ -5,16 +5,12 @@ import random
 
 import pytest
 from harness.backups import read_backup, read_header, write_backup
-from msgspec.structs import replace
 from sim.system.scripted import run
 
-from paxoskv import NotReached, OutcomeUnknown
+from paxoskv import OutcomeUnknown
 from paxoskv.backup import export
 from paxoskv.backup.restore import Restore
-from paxoskv.client.nodes.connection import CallsUnsupported
-from paxoskv.client.requests.rpc import call
 from paxoskv.sim.system.world import new_client
-from paxoskv.wire import backup as wire
 
 pytestmark = pytest.mark.interpreted
 
@@ -64,38 +60,6 @@ def test_a_backup_through_one_node_covers_the_tombstones_that_only_other_nodes_h
 
     run(script, nodes=5, replicas=3)
     assert read_backup(tmp_path / "backup")[1] >= 1 << 40
-
-
-def test_a_backup_through_one_node_of_an_older_release_is_refused_before_the_scan(tmp_path, monkeypatch):
-    async def call_older_node(kv, name, *arguments, **options):
-        result = await call(kv, name, *arguments, **options)
-        return replace(result, collected=None) if name == wire.SOURCE else result
-
-    async def script(stage, direct):
-        await direct.put("key", "value")
-        assert await export.export(direct, tmp_path / "direct", print) == 1
-        async with connect_through_node_1(stage) as kv:
-            with pytest.raises(NotReached, match=r"\[2, 3\] did not answer"):
-                await export.export(kv, tmp_path / "refused", pytest.fail)
-
-    monkeypatch.setattr(export, "call", call_older_node)
-    run(script)
-    assert [path.name for path in tmp_path.iterdir()] == ["direct"]
-
-
-def test_a_backup_counts_a_member_without_calls_as_reached(tmp_path, monkeypatch):
-    async def call_half_upgraded_cluster(kv, name, *arguments, **options):
-        if options.get("node") in (2, 3):
-            raise CallsUnsupported(name)
-        result = await call(kv, name, *arguments, **options)
-        return replace(result, collected=None) if name == wire.SOURCE else result
-
-    async def script(stage, kv):
-        await kv.put("key", "value")
-        assert await export.export(kv, tmp_path / "backup", print) == 1
-
-    monkeypatch.setattr(export, "call", call_half_upgraded_cluster)
-    run(script)
 
 
 def large_values(count, size):

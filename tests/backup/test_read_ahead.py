@@ -5,7 +5,6 @@ import random
 
 import pytest
 from harness.backups import read_backup
-from msgspec.structs import replace
 from sim.system.scripted import run
 
 from paxoskv import BadRequest, Unavailable
@@ -53,7 +52,7 @@ async def test_every_key_comes_once_and_in_order_whatever_the_splits_are(seed):
     assert asyncio.all_tasks() == tasks
 
 
-@pytest.mark.parametrize("nodes", ["new", "ignore the end", "refuse splits", "never answer", "are on a thin link"])
+@pytest.mark.parametrize("nodes", ["new", "refuse splits", "never answer", "are on a thin link"])
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.interpreted
 def test_a_backup_reads_several_pages_at_once_if_the_nodes_tell_it_where(mode, nodes, tmp_path, monkeypatch):
@@ -61,15 +60,14 @@ def test_a_backup_reads_several_pages_at_once_if_the_nodes_tell_it_where(mode, n
 
     async def observed_call(kv, name, request, *arguments, **options):
         if name == wire.FIND_SPLITS and nodes == "refuse splits":
-            raise BadRequest("unknown call")
+            raise BadRequest("refused")
         if name == wire.FIND_SPLITS and nodes == "never answer":
             await asyncio.Event().wait()
         if name != wire.READ_PAGE:
             return await call(kv, name, request, *arguments, **options)
         reading.add(request)
         most.append(len(reading))
-        sent = replace(request, end=None) if nodes == "ignore the end" else request
-        page = await call(kv, name, sent, *arguments, **options)
+        page = await call(kv, name, request, *arguments, **options)
         reading.remove(request)
         return page
 
@@ -87,4 +85,4 @@ def test_a_backup_reads_several_pages_at_once_if_the_nodes_tell_it_where(mode, n
     monkeypatch.setattr(pages, "call", observed_call)
     run(script, mode)
     assert {key: value for key, (value, _, _) in read_backup(tmp_path / "backup")[0].items()} == values
-    assert max(most) == (4 if nodes in ("new", "ignore the end") else 1)
+    assert max(most) == (4 if nodes == "new" else 1)

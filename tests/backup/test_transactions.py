@@ -9,11 +9,11 @@ from harness.backups import read_backup, read_header
 from harness.mutants import Mutant, planted
 from sim.system.scripted import run
 
-from paxoskv import PaxosKVError
+from paxoskv import NotReached, PaxosKVError
 from paxoskv.backup import catch_up, export, reports
 from paxoskv.client.admin.members import begin_change, wait_for_move
 from paxoskv.client.requests.rpc import call
-from paxoskv.core.features import REPLICA_CHECKSUMS, TRANSACTIONS
+from paxoskv.core.features import TRANSACTIONS
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.transactions import reports as node_reports
 from paxoskv.transactions.attempt import TransactionAttempt
@@ -447,22 +447,24 @@ def test_a_backup_right_after_a_removal_is_not_marked(backup):
     assert not backup.doubt
 
 
-@pytest.mark.parametrize(("is_upgraded", "doubt"), [(False, ""), (True, "node 3 ran an older release")])
-def test_an_older_member_marks_a_backup_only_if_transactions_come_on_during_it(backup, is_upgraded, doubt):
+@pytest.mark.parametrize(("turns_on", "doubt"), [(False, ""), (True, "node 3 did not answer")])
+def test_a_missing_report_marks_a_backup_only_if_transactions_come_on_during_it(backup, turns_on, doubt):
     async def script(stage, kv):
-        node = stage.cluster.servers[2].node
-        table, read = node.dispatcher.calls.by_name, export.read_page
-        removed = {name: table.pop(name) for name in (wire.OPEN_REPORT, wire.HAS_TRANSACTIONS)}
-        enabled = [name for name in node.cluster.features if name not in (TRANSACTIONS, REPLICA_CHECKSUMS)]
-        backup.patch(type(node.cluster), "features", property(lambda _: tuple(enabled)))
+        state, read, call = stage.cluster.servers[2].node.cluster, export.read_checked_page, reports.call
+        enabled = [name for name in state.features if name != TRANSACTIONS]
+        backup.patch(type(state), "features", property(lambda _: tuple(enabled)))
 
-        async def upgrade_then_read(kv, cursor):
-            if is_upgraded:
-                table.update(removed)
-                enabled.append(TRANSACTIONS)
-            return await read(kv, cursor)
+        async def lose_one_report(kv, name, *arguments, **options):
+            if (name, options.get("node")) == (wire.OPEN_REPORT, 3):
+                raise NotReached("no answer")
+            return await call(kv, name, *arguments, **options)
 
-        backup.patch(export, "read_page", upgrade_then_read)
+        async def turn_on_then_read(*arguments, **options):
+            enabled.extend([TRANSACTIONS] * turns_on)
+            return await read(*arguments, **options)
+
+        backup.patch(reports, "call", lose_one_report)
+        backup.patch(export, "read_checked_page", turn_on_then_read)
         await backup.take(kv)
 
     run(script)

@@ -31,13 +31,16 @@ class FakeNode:
         self.store: Store = {} if store is None else store
         self.node = node
         self.cluster = "fake"
-        self.cluster_id: str | None = "a" * 32
-        """Empty before the cluster has formed. None makes this a version 3 node, which cannot negotiate."""
+        self.cluster_id = "a" * 32
+        """Empty before the cluster has formed."""
         self.port = 0
         self.cluster_map = None
         self.map_epoch = 0
+        self.node_capabilities: tuple[str, ...] = wire.NODE_CAPABILITIES
         self.capabilities: tuple[str, ...] = ()
+        """The features that the cluster has enabled."""
         self.wall_ms = 1_000_000
+        self.settled_ids: list[bytes] = []
         self.silent_at_hello = False
         """Accepts connections but never sends HELLO."""
         self.after_hello: bytes | None = None
@@ -128,7 +131,6 @@ class FakeNode:
 
     def hello(self) -> bytes:
         """Encode this node's handshake."""
-        version = wire.LEGACY_VERSION if self.cluster_id is None else wire.WIRE_VERSION
         return wire.pack_node_hello(
             wire.NodeHello(
                 self.cluster,
@@ -136,11 +138,10 @@ class FakeNode:
                 1024,
                 VALUE_BYTES_MAX,
                 self.cluster_id,
-                self.capabilities,
+                (*self.node_capabilities, *self.capabilities),
                 self.map_epoch,
                 self.wall_ms,
-            ),
-            version,
+            )
         )
 
     def learn_id(self, cluster_id: str) -> None:
@@ -288,6 +289,8 @@ class _Session(asyncio.Protocol):
             body = framing.unpack(frame)
             if body[0] == wire.REQUESTS:
                 node.take(self, wire.parse_requests(frame))
+            elif body[0] == wire.SETTLED:
+                node.settled_ids += wire.parse_settled(body).ids
             elif body[0] == wire.SCAN:
                 node.take_scan(self, body[1:])
             elif body[0] in (wire.STATUS, wire.PING):
@@ -308,10 +311,6 @@ class _Session(asyncio.Protocol):
             elif body[0] == wire.HELLO and node.instead_of_hello is not None:
                 self.write(node.instead_of_hello)
             elif body[0] == wire.HELLO and not node.silent_at_hello:
-                if node.cluster_id is None and body != (wire.HELLO, wire.LEGACY_VERSION):
-                    self.write(framing.pack((wire.GOODBYE, wire.LEGACY_REFUSAL)))
-                    self.close()
-                    return
                 route = framing.pack((wire.WRITES_TO, node.leader_hint)) if node.leader_hint is not None else b""
                 self.write(node.hello() + route + (node.after_hello or b""))
                 if node.after_hello is not None:

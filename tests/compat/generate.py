@@ -1,11 +1,14 @@
-"""Runs a release to write its fixtures in `data/`: PYTHONPATH=tests python -m compat.generate COMMIT"""
+"""Runs a release to write its fixtures in `data/`: PYTHONPATH=tests python -m compat.generate COMMIT
+
+It keeps the archives that exist.
+"""
 
 import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
-from compat.release import DATA, FIRST, MODES, SCENARIOS, Release, command
+from compat.release import DATA, MODES, PREVIOUS, SCENARIOS, Release, command
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 # Certificates expire, so the tests issue their own.
@@ -32,13 +35,13 @@ def main(commit: str) -> None:
     target.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         release = Release.export(commit, Path(scratch))
-        (target / "interface.txt").write_text(release.run(command("list_interface")))
-        for mode in () if commit == FIRST else MODES:
+        for mode in MODES if commit == PREVIOUS else ():
             (target / f"{mode}-outputs.txt").write_text(list_outputs(release, Path(scratch, mode), mode))
         for mode, scenario in SCENARIOS[commit]:
             directory = Path(scratch, f"{mode}-{scenario}")
-            release.run(command("write_data", directory, mode, scenario))
-            pack(directory, target / f"{directory.name}.tar.xz")
+            if not (archive := target / f"{directory.name}.tar.xz").exists():
+                release.run(command("write_data", directory, mode, scenario))
+                pack(directory, archive)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import tarfile
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,10 +30,11 @@ FOURTH = "48a5a3c1"
 FIFTH = "88b8b88a"
 """Version 0.4.0."""
 SIXTH = "f28f7cd0"
-"""Version 0.5.0, the oldest one whose nodes can be peers of current ones."""
+"""Version 0.5.0."""
 SEVENTH = "5e432809"
 """Version 0.6.0."""
-COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH)
+PREVIOUS = SEVENTH
+"""The release whose nodes, clients and tools work with the current ones. Of the others, only the data must open."""
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")
 MODES = ("paxos", "raft")
@@ -43,7 +45,7 @@ SCENARIOS = {
     FOURTH: [*itertools.product(MODES, ("locked", "moving"))],
     FIFTH: [*itertools.product(MODES, ("locked", "moving"))],
     SIXTH: [*itertools.product(MODES, ("locked", "moving"))],
-    SEVENTH: [*itertools.product(MODES, ("locked", "moving"))],
+    SEVENTH: [*itertools.product(MODES, ("locked", "moving", "secure"))],
 }
 """By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 
@@ -73,8 +75,13 @@ class Release:
     def export(cls, commit: str, directory: Path) -> Release:
         """Raises CalledProcessError without the history, and FileNotFoundError without git."""
         root = Path(__file__).parents[2]
-        archive = subprocess.run(["git", "archive", commit, "paxoskv"], cwd=root, capture_output=True, check=True)
+        paths = ["paxoskv", "docs", "pyproject.toml"]
+        archive = subprocess.run(["git", "archive", commit, *paths], cwd=root, capture_output=True, check=True)
         subprocess.run(["tar", "-xf", "-"], cwd=directory, input=archive.stdout, check=True)
+        # A node reads its release from the package's metadata.
+        version = tomllib.loads((directory / "pyproject.toml").read_text())["project"]["version"]
+        (metadata := directory / f"paxoskv-{version}.dist-info").mkdir()
+        (metadata / "METADATA").write_text(f"Metadata-Version: 2.1\nName: paxoskv\nVersion: {version}\n")
         release = cls(directory)
         imported = release.run([sys.executable, "-c", "import paxoskv; print(paxoskv.__file__)"])
         assert imported.startswith(str(directory)), f"the release is shadowed by {imported}"

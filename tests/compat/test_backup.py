@@ -1,18 +1,17 @@
-"""Backups and restores between the current version and the releases, and the ways back in docs/guides/upgrade.md."""
+"""Backups and restores between this release and the previous one, and the ways back in docs/guides/upgrade.md."""
 
 import shutil
 import subprocess
 import sys
 
 import pytest
-from harness.backups import ROOT, USERS, read_backup, read_header, read_users, run, write_backup
+from harness.backups import read_backup, read_header, run, write_backup
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SEVENTH, SIXTH, THIRD, unpack_data
-from paxoskv.backup.file import Users
+from compat.release import MODES, PREVIOUS
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
@@ -26,7 +25,6 @@ def write_keys(cluster):
     with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
         kv.delete("lock")
     assert token > entries[b"kept"][1]
-    run(cluster, "compact")  # The release's bound covers only checkpointed records.
     return entries, token
 
 
@@ -45,7 +43,7 @@ def check_round_trip(cluster, path, run_command):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, SIXTH])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
     with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
 
@@ -56,7 +54,7 @@ def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize(("commit", "upgraded"), [(SECOND, ()), (THIRD, ()), (FOURTH, ()), (FIFTH, ()), (SIXTH, (1,))])
+@pytest.mark.parametrize(("commit", "upgraded"), [(PREVIOUS, ()), (PREVIOUS, (1,))])
 def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, tmp_path):
     with release.running(LocalCluster(prepare(tmp_path / "cluster", 3, free_base_port(3), mode))) as cluster:
         for node in upgraded:
@@ -97,62 +95,8 @@ def upgrade(cluster):
         cluster.wait_ready(node)
 
 
-@pytest.mark.parametrize("commit", [THIRD, FOURTH])
-def test_a_release_ignores_the_users_of_a_file_and_its_backup_says_that_it_lacks_them(release, tmp_path):
-    table = USERS.remove("shop")  # 0.2.0 cannot deny scripts.
-    path = write_backup(tmp_path / "backup", [(b"key", b"", 1, 0)], users=Users.of(table))
-    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
-        assert "upgrade the cluster" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
-        assert run_on_release(release, cluster, "restore", path).stdout == "restored 1 key\n"
-        run(cluster, "user", "add", ROOT["PAXOSKV_USER"], "--admin", stdin=ROOT["PAXOSKV_PASSWORD"])
-        assert "lacks the cluster's users" in run(cluster, "backup", path, code=3, **ROOT).stderr
-    path = tmp_path / "backup.partial"
-    assert (read_users(path).exist, list(read_backup(path)[0])) == (True, [b"key"])
-
-
-@pytest.mark.parametrize("commit", [FIRST])
-def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_path):
-    path = tmp_path / "backup"
-    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
-        write_backup(path, [(b"key", b"", 1, 0)])
-        assert "2b23b98, which cannot" in run(cluster, "restore", path, code=2).stderr
-        assert "2b23b98" in run(cluster, "restore", "--abandon", code=2).stderr
-        assert contents(cluster) == {}
-        for name in ("backup", "restore"):
-            assert "No such command" in run_on_release(release, cluster, name, path).stderr
-        run(cluster, "put", "saved", "value")
-        run(cluster, "backup", path, "--yes")
-    assert list(read_backup(path)[0]) == [b"saved"]
-    assert read_header(path).atomic
-
-
-@pytest.mark.parametrize("commit", [SECOND])
-def test_the_second_release_refuses_only_a_backup_that_is_marked_as_consistent_per_key(release, tmp_path):
-    whole = write_backup(tmp_path / "whole", [(b"key", b"", 1, 0)])
-    marked = write_backup(tmp_path / "marked", [(b"key", b"", 1, 0)], atomic=False)
-    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
-        assert "format 2" in run_on_release(release, cluster, "restore", marked).stderr
-        assert "consistent per key only" in run(cluster, "restore", marked, "--allow-non-atomic").stderr
-        assert list(contents(cluster)) == [b"key"]
-        delete_all_keys(cluster)
-        assert run_on_release(release, cluster, "restore", whole).stdout == "restored 1 key\n"
-
-
-@pytest.mark.parametrize("commit", [SECOND])
-def test_the_second_release_restores_a_current_file_but_cannot_abandon(release, tmp_path):
-    entries = unpack_data("paxos", "killed", tmp_path, FIRST)["entries"]
-    (tmp_path / "node-2/paxoskv.journal").unlink()
-    run(None, "salvage", tmp_path / "node-1", tmp_path / "node-2", "--skip-damaged", "-o", tmp_path / "backup")
-    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
-        assert "upgrade one" in run(cluster, "restore", "--abandon", code=2).stderr
-        assert run_on_release(release, cluster, "restore", tmp_path / "backup").returncode == 0
-        assert {key.decode(): value.hex() for key, (value, _) in contents(cluster).items()} == {
-            key: value for key, (value, _) in entries.items()
-        }
-
-
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SIXTH])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_upgraded_nodes_go_back_in_place_to_the_previous_release(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
         for node in (1, 2):  # The last upgrade would turn new features on.
@@ -172,16 +116,7 @@ def test_upgraded_nodes_go_back_in_place_to_the_previous_release(release, mode, 
         assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
 
 
-@pytest.mark.parametrize(
-    ("commit", "feature"),
-    [
-        (SECOND, "transactions"),
-        (THIRD, "take-over"),
-        (FOURTH, "write-digests"),
-        (FIFTH, "replica-checksums"),
-        (SEVENTH, "checked-reads"),
-    ],
-)
+@pytest.mark.parametrize(("commit", "feature"), [(PREVIOUS, "checked-reads")])
 def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature, tmp_path):
     def assert_refused():
         assert cluster.stop(1) == 0
@@ -211,8 +146,8 @@ def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [FIRST])
-def test_copies_of_all_stopped_nodes_are_the_way_back_to_the_first_release(release, mode, tmp_path):
+@pytest.mark.parametrize("commit", [PREVIOUS])
+def test_copies_of_all_stopped_nodes_are_a_way_back(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
         directories = [node.data for node in cluster.config.nodes.values()]
         run(cluster, "put", "before", "value")

@@ -5,14 +5,14 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import new_cluster, wait_until_connected
-from compat.release import SIXTH
+from compat.release import PREVIOUS
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.survey import view_of
 
 KEYS = 3000
 
 
-@pytest.mark.parametrize("commit", [SIXTH])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_the_next_node_is_safe_to_stop_once_the_upgraded_one_has_its_keys(release, tmp_path):
     with release.running(new_cluster(tmp_path, "paxos")) as cluster, paxoskv.sync.connect(cluster.endpoints) as kv:
         for node in (1, 2, 3):

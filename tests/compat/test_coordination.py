@@ -2,15 +2,13 @@
 
 import asyncio
 import contextlib
-import json
 import subprocess
-import sys
 
 import pytest
 
 import paxoskv
 from compat.clusters import client_process
-from compat.release import FIRST, MODES, SECOND, THIRD, command
+from compat.release import MODES, PREVIOUS, command
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 WAIT_S = 60
@@ -20,7 +18,7 @@ WAIT_S = 60
 def clients(request, shared_cluster, export_release):
     """A released client and a current one, on current nodes."""
     cluster = shared_cluster(request.param)
-    with client_process(cluster, export_release(SECOND).environment) as old, client_process(cluster) as new:
+    with client_process(cluster, export_release(PREVIOUS).environment) as old, client_process(cluster) as new:
         yield old, new
 
 
@@ -100,7 +98,7 @@ async def contend(clients, limit):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 async def test_a_current_client_coordinates_through_released_nodes(release, mode, tmp_path):
     with released_cluster(release, tmp_path, mode, 3) as cluster:
         async with (
@@ -136,12 +134,3 @@ async def test_a_current_client_coordinates_through_released_nodes(release, mode
                 assert await anext(one) == await anext(many) == (b"watched/b", b"2", version)
                 await other.delete("watched/a")
                 assert await anext(many) == (b"watched/a", None, 0)
-
-
-@pytest.mark.parametrize(("commit", "verdict"), [(FIRST, None), (SECOND, "ok")])
-def test_verify_tests_the_locks_of_a_released_cluster_if_it_has_them(release, verdict, tmp_path):
-    with released_cluster(release, tmp_path, "paxos", 1) as cluster:
-        options = ["--endpoints", *cluster.endpoints, "--duration", "2", "--out", str(tmp_path / "out"), "--json"]
-        summary = json.loads(subprocess.check_output([sys.executable, "-m", "paxoskv", "verify", *options]))
-    assert summary["verdict"] == "ok"
-    assert (summary["locks"] and summary["locks"]["verdict"]) == verdict

@@ -13,7 +13,7 @@ import pytest
 from harness import power_cut
 from harness.backups import run
 from harness.native import node_in_thread
-from harness.processes import compiled_shim
+from harness.processes import compiled_shim, running_cluster
 from harness.storage_life import NeverSynced
 from harness.waiting import eventually
 
@@ -136,14 +136,15 @@ def test_released_transactions_that_left_locks_end_wholly_or_not_at_all(tmp_path
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_released_users_keep_their_passwords_and_rights(tmp_path, mode):
+@pytest.mark.parametrize("commit", [SECOND, SEVENTH])
+def test_released_users_keep_their_passwords_and_rights(tmp_path, commit, mode):
     def connect(user, password=""):
         ca = tmp_path / "certs" / "ca.crt"
         return paxoskv.sync.connect(
             cluster.endpoints[2:], timeout=60, discover=False, tls=ca, user=user, password=password
         )
 
-    expected = unpack_data(mode, "secure", tmp_path, SECOND)
+    expected = unpack_data(mode, "secure", tmp_path, commit)
     cluster = cluster_on_free_ports(tmp_path)
     run(None, "certs", "--config", cluster.config.path)
     with nodes_1_and_3(cluster):
@@ -228,6 +229,26 @@ def test_a_released_backup_restores_with_higher_versions(tmp_path, commit, mode,
                 assert restored[key].version > version
                 assert_expiry(kv, expected, key)
             assert_writes_continue(kv, expected)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_released_backup_restores_its_users(tmp_path, mode):
+    def connect(user):
+        return paxoskv.sync.connect(cluster.endpoints, timeout=60, user=user, password=user and f"{user}-password")
+
+    expected = unpack_data(mode, "secure", tmp_path, SEVENTH)
+    login = {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "root-password"}
+    with running_cluster(tmp_path / "new", nodes=1, mode=mode) as cluster:
+        run(cluster, "restore", tmp_path / "backup", "--allow-non-atomic", **login)
+        with pytest.raises(paxoskv.AuthenticationFailed), connect("") as kv:
+            kv.get("journaled/counter")
+        with connect("root") as kv:
+            values = {key: value for key, (value, _) in entries_of(expected).items()}
+            assert {found.key.decode(): found.value for found in kv.scan()} == values
+        with connect("reader") as kv:
+            assert kv.get("journaled/counter").value == b"41"
+            with pytest.raises(paxoskv.PermissionDenied):
+                kv.get("checkpointed/counter")
 
 
 def test_a_released_export_imports_with_its_values_and_ttls(tmp_path):

@@ -1,12 +1,12 @@
 """A node starts from its saved key filter, unless a release that has none used the directory in between."""
 
+import sys
 from unittest import mock
 
 import pytest
-from harness import backups
 from harness.waiting import eventually
 
-import paxoskv.sync
+from compat.clusters import client_process
 from compat.release import MODES, SECOND, command
 from paxoskv.storage.directory import datafile
 from paxoskv.tools.local import launcher
@@ -34,10 +34,11 @@ def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release,
         start()
         cluster.wait_ready(1)
         eventually(lambda: listings() >= expected_listings)
-        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-            assert all(kv.incr(f"{prefix}{number}").value > 1 for prefix in stored for number in range(KEYS))
-            assert all(kv.incr(f"{new}{number}").value == 1 for number in range(KEYS))
-        backups.run(cluster, "compact")
+        with client_process(cluster, release.environment) as client:  # The current one would refuse that release.
+            for prefix in stored + new:
+                counts = client(f"[kv.incr('{prefix}%d' % number).value for number in range({KEYS})]")
+                assert {count > 1 for count in counts} == {prefix in stored}
+        release.run([sys.executable, "-m", "paxoskv", "compact", "--endpoints", *cluster.endpoints])
         cluster.kill(1)
         assert listings() == expected_listings
 

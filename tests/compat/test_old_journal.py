@@ -14,7 +14,8 @@ REMOVING = "removing the old journal"
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_path, mode):
+@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
+async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_path, commit, mode):
     async def read_journal():
         storage = await SqliteStorage.open(tmp_path / "node-1", Identity(expected["cluster"], 1, mode, (1, 2, 3)))
         try:
@@ -22,7 +23,7 @@ async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_p
         finally:
             await storage.close()
 
-    expected = unpack_data(mode, "locked", tmp_path, SIXTH)
+    expected = unpack_data(mode, "locked", tmp_path, commit)
     is_old, old_rows = await read_journal()
     assert is_old
     cluster = cluster_on_free_ports(tmp_path)
@@ -43,7 +44,7 @@ async def test_the_journal_of_a_released_directory_is_gone_after_one_start(tmp_p
         cluster.stop_all()
 
 
-@pytest.mark.parametrize(("commit", "mode"), [(SIXTH, "paxos"), (SEVENTH, "paxos"), (SEVENTH, "raft")])
+@pytest.mark.parametrize(("commit", "mode"), [(SEVENTH, "paxos"), (SEVENTH, "raft")])
 def test_a_node_can_go_back_and_then_removes_what_that_release_has_journaled(release, mode, tmp_path):
     cluster = LocalCluster(prepare(tmp_path, 2, free_base_port(2), mode))
     current, earlier = cluster.start, lambda node: release.start_node(cluster, node)

@@ -11,8 +11,8 @@ from harness.members import exit_code, growable_cluster, settled, until_logged
 from harness.native import NativeConnection
 
 import paxoskv.sync
-from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import COMMITS, FIFTH, MODES, SECOND, THIRD, command
+from compat.clusters import new_cluster
+from compat.release import FIFTH, MODES, PREVIOUS, SECOND, SIXTH, command
 from paxoskv.core import errors, operations, transaction
 from paxoskv.wire import client as wire
 
@@ -63,7 +63,7 @@ def test_transactions_turn_on_when_the_last_upgraded_node_starts(release, mode, 
         )
 
 
-@pytest.mark.parametrize("commit", [SECOND, FIFTH])
+@pytest.mark.parametrize("commit", [SECOND, FIFTH, SIXTH])
 async def test_a_node_that_is_too_old_is_not_admitted(release, tmp_path):
     """The single member would otherwise need its vote."""
     with growable_cluster(tmp_path, 1) as cluster:
@@ -88,7 +88,7 @@ async def keep_locking(kv, stop):
 
 @pytest.mark.parametrize(
     ("commit", "cluster"),
-    [(commit, mode) for commit in COMMITS for mode in MODES],
+    [(PREVIOUS, mode) for mode in MODES],
     indirect=["cluster"],
 )
 async def test_a_released_client_gets_right_answers_on_keys_that_transactions_lock(release, cluster):
@@ -109,15 +109,3 @@ async def test_a_released_client_gets_right_answers_on_keys_that_transactions_lo
         count = sum(task.result() for task in lockers)
         found = await kv.snapshot(["hot/a", "hot/b", "hot/counter"])
         assert [int(entry.value) for entry in found] == [count, count, count + added]
-
-
-@pytest.mark.parametrize("commit", [THIRD])
-def test_groups_serve_a_client_from_before_groups(release, cluster):
-    def count_grouped():
-        return sum([each["transactions"]["grouped"] for each in wait_until_connected(cluster)])
-
-    before, commit = count_grouped(), "atomic().incr('group/a').incr('group/b').commit()"
-    pool = "__import__('concurrent.futures').futures.ThreadPoolExecutor(8)"
-    with client_process(cluster, release.environment) as old:
-        assert old(f"sorted({pool}.map(lambda _, kv=kv: kv.{commit}[1].value, range(40)))") == list(range(1, 41))
-    assert count_grouped() > before

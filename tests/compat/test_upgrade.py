@@ -6,15 +6,18 @@ import subprocess
 import sys
 
 import pytest
+from gateway.test_stock_clients import running_gateway, running_nodes, start_again
 from harness.backups import run
 from harness.processes import running_cluster, started
 from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, SEVENTH, SIXTH, THIRD, command
+from compat.release import MODES, PREVIOUS, command
 from paxoskv import check
 from paxoskv.core import features
+from paxoskv.server.monitoring.health import check_stop
+from paxoskv.server.monitoring.survey import view_of
 
 SHARDED_SECURE = {"nodes": 4, "replicas": 3, "secure": True}
 
@@ -45,22 +48,15 @@ def checked_load(release, cluster, folder, outage):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [FIRST])
-def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, tmp_path):
+@pytest.mark.parametrize("commit", [PREVIOUS])
+def test_the_released_client_gets_the_same_results_and_status_keys(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path, mode)) as cluster:
         released_keys = release.run(command("use_client", *cluster.endpoints)).split()
     with running_cluster(tmp_path / "current", mode=mode) as cluster:
         current_keys = release.run(command("use_client", *cluster.endpoints)).split()
+        release.run(command("use_coordination", *cluster.endpoints))
     assert "storage.commits" in released_keys
     assert set(released_keys) - set(current_keys) == set()
-
-
-@pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH])
-def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
-    with running_cluster(tmp_path, mode=mode) as cluster:
-        assert "storage.commits" in release.run(command("use_client", *cluster.endpoints)).split()
-        release.run(command("use_coordination", *cluster.endpoints))
 
 
 def assert_expiry_works(endpoint):
@@ -91,7 +87,7 @@ def assert_transactions_work(released_client, endpoints):
 @pytest.mark.parametrize(
     ("mode", "settings"), [("paxos", {}), ("raft", {}), ("paxos", SHARDED_SECURE)], ids=[*MODES, "sharded-secure"]
 )
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_a_rolling_upgrade_from_the_previous_release_causes_no_error(release, mode, settings, tmp_path, monkeypatch):
     def use_nodes(endpoints):
         for one, other in (endpoints[0], endpoints[-1]), (endpoints[-1], endpoints[0]):
@@ -136,27 +132,42 @@ def test_a_rolling_upgrade_from_the_previous_release_causes_no_error(release, mo
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SIXTH, SEVENTH])
-def test_transactions_locks_and_watches_get_no_error_during_a_rolling_upgrade(release, mode, tmp_path):
-    def wait_for_progress():
-        released()
-        current()
+@pytest.mark.parametrize("commit", [PREVIOUS])
+def test_a_secure_cluster_and_its_gateway_are_upgraded_under_every_kind_of_load(release, mode, tmp_path, monkeypatch):
+    """With TLS and users. Both releases' clients run transactions, locks and watches, and redis-py uses the gateway."""
 
-    with release.running(new_cluster(tmp_path, mode)) as cluster:
-        eventually(lambda: all("transactions" in each["features"] for each in wait_until_connected(cluster)))
+    def wait_for(*loads):
+        for wait in (checked, released, current, *loads):
+            wait()
+
+    with running_nodes(tmp_path, monkeypatch, mode, {"secure": True}, release) as cluster:
         with (
+            paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv,
+            checked_load(release, cluster, tmp_path, "no-outage") as checked,
             running_load(command("coordinate_load", "released", *cluster.endpoints), release.environment) as released,
             running_load(command("coordinate_load", "current", *cluster.endpoints), None) as current,
         ):
-            for node in cluster.config.nodes:
-                assert cluster.stop(node) == 0
-                wait_for_progress()
-                cluster.start(node)
-                cluster.wait_ready(node)
-                wait_until_connected(cluster)
-                wait_for_progress()
-            eventually(lambda: all({*features.ALL} <= {*each["features"]} for each in wait_until_connected(cluster)))
-            wait_for_progress()
+            assert {node["release"] for node in kv.status()} == {"0.6.0"}
+            with (
+                running_gateway(cluster, tmp_path, release) as (_, address),
+                running_load(command("count_through_gateway", "app/released", address), None) as counting,
+            ):
+                for node in cluster.config.nodes:
+                    eventually(lambda node=node: check_stop(view_of(kv.status()), [node]).safe)
+                    assert cluster.stop(node) == 0
+                    wait_for(counting)
+                    start_again(cluster, node)
+                    wait_for(counting)
+                eventually(lambda: all({*features.ALL} <= {*each.get("features", ())} for each in kv.status()))
+                wait_for(counting)
+            with (
+                running_gateway(cluster, tmp_path) as (_, address),
+                running_load(command("count_through_gateway", "app/current", address), None) as counting,
+            ):
+                wait_for(counting)
+            assert {node["release"] for node in kv.status()} == {paxoskv.__version__}
+        with pytest.raises(paxoskv.AuthenticationFailed), paxoskv.sync.connect(cluster.endpoints, user="") as kv:
+            kv.get("counter")
 
 
 def accepts_login(endpoint):

@@ -5,18 +5,18 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import new_cluster
-from compat.release import SECOND, SEVENTH
+from compat.release import PREVIOUS
 
 
-@pytest.mark.parametrize("commit", [SECOND, SEVENTH])
-def test_a_watch_outlasts_the_upgrade_of_its_node(release, commit, tmp_path):
+@pytest.mark.parametrize("commit", [PREVIOUS])
+def test_a_watch_outlasts_the_upgrade_of_its_node(release, tmp_path):
     with (
         release.running(new_cluster(tmp_path, "paxos", nodes=1)) as cluster,
         paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv,
     ):
         keys = [b"p/%04d" % number for number in range(2500)]
         kv.put_many(dict.fromkeys(keys, "v"))
-        watch, link = kv.watch(prefix="p/"), kv._client._router.links[0]
+        watch = kv.watch(prefix="p/")
         assert [event.key for event in watch.first_state(30)] == keys
         for key, is_released in (keys[0], True), (keys[1], False):
             if not is_released:
@@ -26,4 +26,3 @@ def test_a_watch_outlasts_the_upgrade_of_its_node(release, commit, tmp_path):
             kv.delete(key)
             assert watch.next(30) == (key, None, 0)
             eventually(lambda: watch.is_current)
-            assert link.has_plain_watches == (is_released and commit == SECOND)

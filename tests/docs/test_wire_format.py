@@ -77,7 +77,7 @@ def test_every_status_is_listed_with_its_error():
 
 def test_every_capability_and_poll_action_is_listed():
     assert sorted(CAPABILITIES) == sorted(wire.CAPABILITIES)
-    actions = integer_constants(watch, "PLAIN_FIELDS", "BASIC_FIELDS", "DOUBTED_MAX")
+    actions = integer_constants(watch, "BASIC_FIELDS", "DOUBTED_MAX")
     assert {name.lower(): number for name, number in actions.items()} == POLL_ACTIONS
 
 

@@ -24,7 +24,7 @@ from pathlib import Path
 import httpx
 import pytest
 from compat.clusters import new_cluster, wait_until_connected
-from compat.release import MODES, SIXTH, Release, export_release  # noqa: F401
+from compat.release import MODES, PREVIOUS, Release, export_release  # noqa: F401
 from harness.backups import run
 from harness.node_clients import with_ioredis
 from harness.processes import started, wait_for_nodes
@@ -90,9 +90,11 @@ def running_applications(address: str) -> Iterator[Applications]:
 
 
 @contextlib.contextmanager
-def running_gateway(cluster: LocalCluster, folder: Path) -> Iterator[tuple[LocalGateway, str]]:
+def running_gateway(
+    cluster: LocalCluster, folder: Path, release: Release | None = None
+) -> Iterator[tuple[LocalGateway, str]]:
     """Yield a gateway and its Redis address. On a cluster with users, that is a socket, and the login is no admin."""
-    environment, options = dict(os.environ), []
+    environment, options = dict(release.environment if release else os.environ), []
     # The path of a socket is limited to about 100 bytes, which pytest's directories can exceed.
     with tempfile.TemporaryDirectory() as sockets:
         if has_login := "PAXOSKV_USER" in environment:
@@ -218,7 +220,7 @@ def test_a_graceful_restart_of_the_gateway_doubles_and_loses_nothing(mode, setti
     [*[(mode, {}) for mode in MODES], ("paxos", {"nodes": 4, "replicas": 3} | SECURE)],
     ids=[*MODES, "sharded-secure"],
 )
-@pytest.mark.parametrize("commit", [SIXTH])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_no_call_fails_or_miscounts_during_a_rolling_upgrade(
     export_release,  # noqa: F811
     commit,

@@ -93,7 +93,8 @@ ALWAYS_IN_CI = (
     r"compat/test_interface.py",
     r"compat/test_key_filter.py",
     r"compat/test_upgrade.py::test_a_rolling_upgrade.*\[5e432809-paxos\]",
-    r"compat/test_older_clusters.py.*\[a4344804-paxos",
+    r"compat/test_upgrade.py::test_a_secure_cluster.*\[5e432809-paxos\]",
+    r"compat/test_older_clusters.py.*\[f28f7cd0-paxos",
     # Short searches.
     r"sim/test_simulation.py::test_regression",
     r"sim/test_simulation.py::test_random_runs_violate_no_property\[0-",

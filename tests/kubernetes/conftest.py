@@ -4,7 +4,7 @@ import contextlib
 import os
 
 import pytest
-from compat.release import FIFTH, SIXTH
+from compat.release import PREVIOUS
 from kubernetes import images
 from kubernetes.containers import ContainerNetwork
 from kubernetes.shell import Shell
@@ -22,7 +22,7 @@ def image():
 
 @pytest.fixture(scope="session")
 def released_images():
-    return {commit: images.build_release(commit) for commit in (FIFTH, SIXTH)}
+    return {PREVIOUS: images.build_release(PREVIOUS)}
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from compat.release import SIXTH
+from compat.release import PREVIOUS
 from harness.downloads import check
 from harness.manual import REPOSITORY, example
 from harness.waiting import eventually
@@ -47,10 +47,10 @@ def members(shell):
     return [] if health["findings"] else health["members"]
 
 
-def test_the_services_of_0_5_0_are_upgraded_and_one_is_replaced(compose, shell, load, image, released_images):
-    compose.source_image, file = released_images[SIXTH], shell.directory / "deploy/compose.yaml"
+def test_the_services_of_0_6_0_are_upgraded_and_one_is_replaced(compose, shell, load, image, released_images):
+    compose.source_image, file = released_images[PREVIOUS], shell.directory / "deploy/compose.yaml"
     current = file.read_text()
-    file.write_text(check("git", "show", f"{SIXTH}:deploy/compose.yaml", cwd=REPOSITORY))
+    file.write_text(check("git", "show", f"{PREVIOUS}:deploy/compose.yaml", cwd=REPOSITORY))
     shell.run(START)
     load.start()
     shell.run(BACK_UP)

@@ -7,7 +7,7 @@ import signal
 import time
 
 import pytest
-from compat.release import FIFTH, SIXTH
+from compat.release import FIFTH, PREVIOUS
 from harness.deployment import BIN
 from harness.downloads import check
 from harness.examples import commands, is_shown, transcript
@@ -53,10 +53,10 @@ class Cluster:
         self.kubelet.fewest_running = 3
 
     def use_released_manifest(self, commit):
-        """Put the manifest and image of a release into the clone, and return the function that undoes this."""
+        """Put a release's manifest, with the image of 0.6.0, into the clone. Return the function that undoes this."""
         path, released = self.shell.directory / MANIFEST, check("git", "show", f"{commit}:{MANIFEST}", cwd=REPOSITORY)
         current = path.read_text()
-        path.write_text(re.sub(r"image: \S+", f"image: {commit}", released))
+        path.write_text(re.sub(r"image: \S+", f"image: {PREVIOUS}", released))
         return lambda: path.write_text(current)
 
     def edit_manifest(self, old, new):
@@ -384,8 +384,8 @@ def test_tls_and_users_survive_a_renewal_growth_a_replacement_and_a_restore(clus
     assert (cluster.shell.directory / "monday.backup").stat().st_mode & 0o077 == 0
 
 
-def test_a_cluster_of_0_5_0_adopts_the_manifest_and_then_needs_no_account(cluster, image):
-    use_current_manifest = cluster.use_released_manifest(SIXTH)
+def test_a_cluster_of_0_6_0_adopts_the_manifest(cluster, image):
+    use_current_manifest = cluster.use_released_manifest(PREVIOUS)
     cluster.deploy()
     use_current_manifest()
     cluster.run(example(PAGE, "paxoskv status"))
@@ -401,10 +401,10 @@ def test_a_cluster_of_0_5_0_adopts_the_manifest_and_then_needs_no_account(cluste
     cluster.delete_namespace()
 
 
-def test_the_manifest_of_0_5_0_works_with_the_new_image(cluster, image):
-    cluster.use_released_manifest(SIXTH)
+def test_the_manifest_of_0_6_0_works_with_the_new_image(cluster, image):
+    cluster.use_released_manifest(PREVIOUS)
     cluster.deploy()
-    cluster.edit_manifest(f"image: {SIXTH}", f"image: {IMAGE}")
+    cluster.edit_manifest(f"image: {PREVIOUS}", f"image: {IMAGE}")
     cluster.run(DEPLOY)
     assert [pod.container.image for pod in cluster.kubelet.pods.values()] == [image] * 3
     cluster.run(REPLACE)  # That manifest gives the new node no --insecure, so it asks its cluster.

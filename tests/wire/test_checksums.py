@@ -9,11 +9,11 @@ from msgspec.structs import astuple
 from paxoskv.core.errors import ProtocolError
 from paxoskv.sim.system.network import flip_bit
 from paxoskv.wire import framing, peer
-from paxoskv.wire.checksums import CHECKSUMS, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
+from paxoskv.wire.checksums import CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 
 LIMIT = 1 << 20
 SEEN = peer.Sighting("other disk", 2, 9, 5, 69)
-HELLO = peer.PeerHello("paxos", "c", 1, 2, 1, 7, "disk", 5, True, (1, 2, 3), 9, 9, "ab", (CHECKSUMS,), sighting=SEEN)
+HELLO = peer.PeerHello("paxos", "c", 1, 2, 1, 7, "disk", 5, True, (1, 2, 3), 9, 9, "ab", ("watch",), sighting=SEEN)
 FIRST_FRAMES = {
     "handshake": peer.pack_hello(HELLO),
     "refusal": peer.pack_goodbye(ProtocolError("wrong cluster")),

@@ -13,17 +13,8 @@ PEER = peer.PeerHello("paxos", "c", 1, 2, 1, 7, "disk", 0, True, (1, 2, 3), 1024
 NODE = client.NodeHello("c", 1, 1024, 2048, "ab12", (client.CLUSTER_ID,))
 
 
-def test_a_version_3_client_gets_a_version_3_reply() -> None:
-    version = client.parse_hello((client.HELLO, 3)).negotiate_version()
-    assert client.pack_node_hello(NODE, version) == framing.pack((client.HELLO, 3, "c", 1, 1024, 2048))
-
-
-def test_a_version_3_node_has_no_cluster_id() -> None:
-    assert client.parse_node_hello((client.HELLO, 3, "c", 1, 1024, 2048)).cluster_id is None
-
-
 def test_newer_releases_may_offer_more_versions_fields_and_capabilities() -> None:
-    assert client.parse_hello((client.HELLO, 99, 1, ("future",), "", "new")).negotiate_version() == client.WIRE_VERSION
+    client.parse_hello((client.HELLO, 99, 1, ("future",), "", "new")).check_version()
     assert client.parse_node_hello((client.HELLO, client.WIRE_VERSION, *astuple(NODE), "new")) == NODE
     assert peer.parse_hello((peer.PEER_HELLO, 99, 1, *astuple(PEER), "new")) == (peer.VERSIONS.newest, PEER)
     heartbeat = peer.Heartbeat(
@@ -32,10 +23,10 @@ def test_newer_releases_may_offer_more_versions_fields_and_capabilities() -> Non
     assert peer.parse_frame(framing.encode((peer.HEARTBEAT, *astuple(heartbeat), "new"))) == heartbeat
 
 
-@pytest.mark.parametrize("offer", [(2,), (99, 98), (3, 4)])
-def test_a_client_without_a_common_version_is_refused(offer: tuple[int, ...]) -> None:
-    with pytest.raises(ProtocolError, match="upgrade the older side"):
-        client.parse_hello((client.HELLO, *offer)).negotiate_version()
+@pytest.mark.parametrize(("offer", "older"), [((3,), "client"), ((99, 98), "node"), ((3, 4), "client")])
+def test_a_client_without_a_common_version_is_refused(offer: tuple[int, ...], older: str) -> None:
+    with pytest.raises(ProtocolError, match=f"upgrade the {older}"):
+        client.parse_hello((client.HELLO, *offer)).check_version()
 
 
 @pytest.mark.parametrize(
@@ -47,7 +38,7 @@ def test_a_client_without_a_common_version_is_refused(offer: tuple[int, ...]) ->
     ],
 )
 def test_a_peer_version_mismatch_names_the_remedy(body: tuple[object, ...]) -> None:
-    with pytest.raises(ProtocolError, match=r"upgrade (all nodes to 0\.5\.0 first|this node)"):
+    with pytest.raises(ProtocolError, match=r"upgrade (all nodes to 0\.6\.0 first|this node)"):
         peer.parse_hello(body)
 
 

@@ -98,12 +98,6 @@ _OPTIONS: Final = (
         "any keeps each client on one node until it is refused.  [default: key; any with --distribution one-key]",
     ),
     click.option(
-        "--linger/--no-linger",
-        default=True,
-        expose_value=False,
-        help="Accepted for compatibility. Has no effect.",
-    ),
-    click.option(
         "--rate",
         type=Number(0),
         metavar="N",

@@ -5,6 +5,7 @@ new nodes of a cluster.toml do not connect to it before they are admitted.
 """
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
@@ -12,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from paxoskv.client.client import Client, connect
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, Credentials
 from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.client.requests.rpc import call
@@ -22,13 +22,14 @@ from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.errors import (
     AuthenticationFailed,
     BadRequest,
+    NotReached,
     OutcomeUnknown,
     PaxosKVError,
     PermissionDenied,
     Unavailable,
 )
 from paxoskv.wire import members as wire
-from paxoskv.wire.client import CLUSTER_ID, STANDBYS
+from paxoskv.wire.client import NODE_TOO_OLD
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.peer_refusal import RUNS_OLD_RELEASE
 
@@ -87,16 +88,20 @@ async def ask_to_join(
     """
     tls, refusal = os.environ.get(CA_VARIABLE) or ca, ""
     connect_anonymously = partial(connect, tls=tls, user="", discover=False)
-    async with connect_anonymously(endpoints) as anonymous:
+    async with contextlib.AsyncExitStack() as stack:
         try:
-            if (reply := await resume_join(anonymous, request.candidate)).admission:
-                return reply
-        except CallsUnsupported:
-            raise BadRequest(f"the cluster {RUNS_OLD_RELEASE}") from None
-        if not (are_recent := anonymous._router.has_feature(features.OLDEST_PEER_FEATURE)):
+            anonymous = await stack.enter_async_context(connect_anonymously(endpoints))
+        except NotReached as error:
+            if NODE_TOO_OLD in str(error):
+                raise BadRequest(f"the cluster {RUNS_OLD_RELEASE}") from None
+            raise
+        # This feature is on only once all members run the current release.
+        if not (is_upgraded := anonymous._router.has_feature(features.CHECKED_READS)):
             await _refuse_old_nodes(endpoints, connect_anonymously)
-        if request.former_ids and not anonymous._router.has_feature(features.CHECKED_READS):
-            # A member of release 0.6.0, which lacks that feature, would check neither the cluster id nor the node's.
+        if (reply := await resume_join(anonymous, request.candidate)).admission:
+            return reply
+        if request.former_ids and not is_upgraded:
+            # A member of release 0.6.0 would check neither the cluster id nor the node's.
             raise BadRequest("until all members are upgraded, a damaged node rejoins only with --rejoin")
         if request.rejoin and ca is not None:
             try:
@@ -106,9 +111,9 @@ async def ask_to_join(
                 refusal = f"{error}; without that, "
     try:
         async with connect(endpoints, tls=tls) as kv:
-            if not are_recent:  # With users, the list of members needs this login.
+            if not is_upgraded:  # With users, the members and their releases need this login.
                 listed = [each.client for each in (await list_members(kv)).members if each.client not in endpoints]
-                await _refuse_old_nodes(listed, connect_anonymously)
+                await _refuse_old_nodes([*endpoints, *listed], partial(connect, tls=tls, discover=False))
             return await request_join(kv, request)
     except (AuthenticationFailed, PermissionDenied) as error:
         reason = f"{refusal}joining needs an admin's login in {USER_VARIABLE} and {PASSWORD_VARIABLE} ({error})"
@@ -143,10 +148,10 @@ async def _refuse_old_nodes(addresses: Sequence[str], connect: Callable[..., Cli
     async def is_too_old(address: str) -> bool:
         try:
             async with connect([address], timeout=_RELEASE_CHECK_S) as kv:
-                # A client's handshake shows no release, but 0.5.0 has added the standbys.
-                return kv._router.has_feature(CLUSTER_ID) and not kv._router.has_feature(STANDBYS)
-        except PaxosKVError:
-            return False
+                # The client's handshake refuses all earlier releases, but cannot tell this one from the next.
+                return (await kv.status())[0].get("release") == "0.5.0"
+        except PaxosKVError as error:
+            return NODE_TOO_OLD in str(error)
 
     for address, is_old in zip(addresses, await asyncio.gather(*map(is_too_old, addresses)), strict=True):
         if is_old:
@@ -157,10 +162,10 @@ async def begin_change(
     kv: Client, change: wire.Change, dry_run: bool = False, on_busy: Callable[[str], None] = lambda _: None
 ) -> wire.ChangeReply:
     """Begin a change, after any move in progress. Raises BadRequest or Unavailable if the cluster refuses it."""
-    if isinstance(change, wire.SetRouting):
-        await _require_upgrade(kv, wire.ROUTING_IS_OFF)
-    elif isinstance(change, wire.ApplyFile):
-        await _require_upgrade(kv, wire.APPLY_IS_OFF)
+    if isinstance(change, wire.ApplyFile):
+        await list_members(kv)  # Waits for a connection.
+        if not kv._router.has_feature(features.TAKE_OVER):
+            raise Unavailable(wire.APPLY_IS_OFF)
     return await _request_change(kv, change, dry_run, on_busy, excluded_by(change))
 
 
@@ -197,13 +202,6 @@ async def _request_change(
         is_in_doubt |= reply.outcome == "undecided"
         on_busy(reply.reason)
         await asyncio.sleep(_POLL_S)
-
-
-async def _require_upgrade(kv: Client, refusal: str) -> None:
-    """Raise Unavailable unless all nodes are newer than 0.2.0, which would call the request malformed."""
-    await list_members(kv)  # Waits for a connection.
-    if not kv._router.has_feature(features.TAKE_OVER):
-        raise Unavailable(refusal)
 
 
 async def wait_for_move(

@@ -137,8 +137,6 @@ class Loan[ChannelT: Channel]:
             identifier = attempt.identifier = self.connection.next_id()
             timeout_ms = attempt.lane.node_timeout_ms
             retry, settled = attempt.retry, self.connection.settled
-            if settled.for_old_node is not None:
-                retry = settled.for_old_node.attach(key, retry)
             request = wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms, retry)
             self._unanswered.append(attempt)
             self._write(settled.pack() + wire.pack_requests((request,)))

@@ -54,8 +54,8 @@ _USABLE: Final = 0.9
 _RETRY_S: Final = 0.05
 _CALL_S_MAX: Final = 2.0
 # In a quick hand-over, the next write follows the delete so closely that no watch sees the key free. Contenders outside
-# the queue would starve: clients of earlier releases, and those of a node that is cut off from the queue. So in
-# _GAP_SHARE of the hand-overs, the next waiter leaves the key free for _GAP_S.
+# the queue, such as the clients of a node that is cut off from it, would starve. So in _GAP_SHARE of the hand-overs,
+# the next waiter leaves the key free for _GAP_S.
 _GAP_SHARE: Final = 1 / 64
 _GAP_S: Final = 0.01
 # The delay before a holder starts to watch its key, so that a brief hold does not pay for a watch.

@@ -1,7 +1,7 @@
 """A waiter's place in the queue of a lock (docs/internals/locks.md).
 
 The queue decides only which waiter tries to write the lock's key next; the key provides exclusion. A waiter that has no
-queue, because its node is of an older release or the queue is full, therefore counts as first and competes for the key.
+queue, for example because the queue is full, therefore counts as first and competes for the key.
 
 A waiter keeps its place by repeating an `Ask` request, and the queue drops a waiter that stops asking. While a waiter
 has nothing to do, its requests are long polls: the node holds each for up to `POLL_S`, or until the place changes.
@@ -27,7 +27,7 @@ from paxoskv.client.requests.failover import Failover
 from paxoskv.client.store import is_transient
 from paxoskv.client.watches.standby import takes_standby
 from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
-from paxoskv.wire.lock_queue import FIRST_ASKS_S, LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
+from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
 
@@ -94,7 +94,7 @@ class Turn:
             return
         if not any([link.usable for link in links]) and (other := self._pick(links)) is not None:
             links.append(other)
-        for link in filter(_has_queues, links):
+        for link in links:
             link.notify(QUEUE_CALL, self._request(leaves=True))
         if (standby := self._pick_standby()) is not None:
             standby.notify(QUEUE_CALL, replace(self._request(leaves=True), is_standby=True))
@@ -124,7 +124,7 @@ class Turn:
                 link = await failover.next_link(self._pick)
                 assert link is not None
                 failover.tried.add(link)
-                return await self._ask(link) if _has_queues(link) else None
+                return await self._ask(link)
             except PaxosKVError as error:
                 # Compete without a queue. A lasting error will also fail the write to the key, and is raised there.
                 if isinstance(error, Overloaded) or not is_transient(error):
@@ -176,7 +176,7 @@ class Turn:
     def _pick_standby(self) -> Link | None:
         """Pass over the key's home even while it is down, so that clients agree although they judge it differently."""
         link = self._pick(self._router.route(self._name).from_home(self._name)[:1])
-        return link if link is not None and takes_standby(link) and _has_queues(link) else None
+        return link if link is not None and takes_standby(link) else None
 
     async def _keep_standby_place(self) -> None:
         while not self._router.closed:
@@ -208,7 +208,7 @@ class Turn:
 
     async def _challenge(self, place: Place) -> bool:
         """Tell the queue who has left. Returns whether this waiter should go ahead without waiting for its poll."""
-        if (link := self._pick(())) is None or not _has_queues(link):
+        if (link := self._pick(())) is None:
             return False
         self._links[link] = None
         # With the serial 0, the request counts as a late one, and leaves the waiter's poll as it is.
@@ -218,8 +218,3 @@ class Turn:
                 return (await link.call(QUEUE_CALL, ask, Place, fails_over=True)).is_first
         except TimeoutError, PaxosKVError:
             return True
-
-
-def _has_queues(link: Link) -> bool:
-    hello = None if link.connection is None else link.connection.hello
-    return hello is not None and LOCK_QUEUES in hello.capabilities

@@ -17,6 +17,8 @@ from paxoskv.wire.security.tls_stream import TlsStream
 _LOGIN_S: Final = 10.0
 # The number of checks in a round trip's time limit. It exceeds the event-loop iterations that a round trip needs.
 _CHECKS: Final = 8
+# The first release answers a HELLO with this, and names no remedy.
+_VERSION_3_REFUSAL: Final = "this node speaks version 3 of the client protocol"
 
 
 class _TlsStream(TlsStream, ReceivingProtocol):
@@ -90,9 +92,9 @@ async def open_connection(
     limit = _RoundTripLimit(timeout_s, patience)
     is_accepted = False
 
-    async def dial(hello: bytes) -> Connection:
+    async def dial() -> Connection:
         nonlocal is_accepted
-        dialed = Connection(address, on_lost, hello)
+        dialed = Connection(address, on_lost, wire.pack_hello(cluster_id, credentials.is_status_only))
         stream = None
         if tls is not None:
             stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
@@ -117,14 +119,8 @@ async def open_connection(
     connection: Connection | None = None
     try:
         async with limit.enforced():
-            connection = await dial(wire.pack_hello(cluster_id, credentials.is_status_only))
-            try:
-                await connection.handshake
-            except ProtocolError as error:
-                if wire.LEGACY_REFUSAL not in str(error):
-                    raise
-                connection = await dial(wire.pack_legacy_hello())
-                await connection.handshake
+            connection = await dial()
+            await connection.handshake
     except TimeoutError:
         reason = f"it did not answer within {timeout_s * (patience if is_accepted else 1):.1f} s"
         if connection is not None:
@@ -132,6 +128,8 @@ async def open_connection(
         raise (Unserved if is_accepted else NoAnswer)(f"{address}: {reason}") from None
     except ProtocolError as error:
         assert connection is not None
+        if _VERSION_3_REFUSAL in str(error):
+            raise ConnectionFailed(f"{address}: {wire.NODE_TOO_OLD}", "refused") from None
         has_remedy = wire.FULL in str(error) or "TLS" in str(error)
         advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
         raise ConnectionFailed(f"{address}: {error}{advice}", connection.cause) from None
@@ -142,6 +140,9 @@ async def open_connection(
             connection.close()
         raise
     assert connection.hello is not None
+    if not set(wire.NODE_CAPABILITIES).issubset(connection.hello.capabilities):
+        connection.close()
+        raise ConnectionFailed(f"{address}: {wire.NODE_TOO_OLD}", "refused")
     if connection.probes.round_trip_s > timeout_s:
         # This process has read the HELLO late. Measure again, because a long round trip delays failover.
         connection.probes.round_trip_s = timeout_s

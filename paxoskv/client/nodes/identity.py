@@ -5,8 +5,6 @@ clusters, so a conditional write meant for one can succeed on another. A client 
 and id that it sees, and sends requests only on connections verified against them.
 """
 
-import weakref
-
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.errors import BadRequest
 
@@ -19,8 +17,6 @@ class ClusterPin:
         self._name: str | None = None
         self._source = ""
         """The address of the node whose identity was pinned."""
-        self._legacy: weakref.WeakSet[Connection] = weakref.WeakSet()
-        """Connections to nodes that predate cluster ids. They are trusted by name until an id is pinned."""
 
     def inherit(self, parent: ClusterPin) -> None:
         """Pin the same cluster as another client."""
@@ -42,21 +38,13 @@ class ClusterPin:
         if hello.cluster_id:
             if not self.cluster_id:
                 self.cluster_id, self._source = hello.cluster_id, connection.address
-                for legacy in self._legacy:
-                    legacy.verified = False
-            connection.verified = True
-        elif hello.cluster_id is None and not self.cluster_id:
-            self._legacy.add(connection)
             connection.verified = True
 
 
 def explain_unverified(connection: Connection) -> str:
     """Say why a connected node is not sent any requests."""
-    assert connection.hello is not None
-    if connection.hello.cluster_id is None:
-        return f"{connection.address}: the node runs an older release without cluster ids; upgrade it"
     return f"{connection.address}: the node has no cluster id yet, because it has not joined a majority"
 
 
-def _describe(name: str, cluster_id: str | None) -> str:
+def _describe(name: str, cluster_id: str) -> str:
     return f"{name!r} (id {cluster_id})" if cluster_id else repr(name)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from paxoskv.client.nodes import dialing
 from paxoskv.client.nodes.causes import Cause, NoAnswer, Unserved, cause_of, explain
-from paxoskv.client.nodes.connection import CallsUnsupported, Connection
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.health import CheckedHealth
 from paxoskv.client.nodes.identity import ClusterPin
@@ -128,8 +128,6 @@ class Link:
         """When an attempt last ended without a connection, in loop time."""
         self.waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
         """Calls that wait for capacity."""
-        self.has_plain_watches = False
-        """Whether the connected node knows only the plain fields of the watch call."""
 
     def state(self, is_read: bool) -> State:
         """Return the node's state for reads or for writes. Any thread may ask."""
@@ -252,8 +250,7 @@ class Link:
                 _log.log(logging.INFO if self.is_discovered else logging.WARNING, "%s; %s", self.reason, rest)
         else:
             self.reason = f"{self.address}: {type(error).__name__}: {error}"
-            # A release without named calls has no users either.
-            self.cause = "login" if isinstance(error, CallsUnsupported) else "unreachable"
+            self.cause = "unreachable"
 
     async def _adopt(self, connection: Connection) -> None:
         """Start using a new connection, unless the silent connection that it replaces has answered meanwhile."""
@@ -305,10 +302,10 @@ class Link:
             return
         if len(self._group) > 1:  # With no other node to go to, waiting is better than starting over.
             connection.abandon_calls()
-        # A node that sends no receipts looks silent during every slow upload. So does one that has stopped reading
-        # because it has too many of this connection's requests, and a new connection would get around its limit.
+        # A node that has stopped reading, because it has too many of this connection's requests, looks silent too. A
+        # new connection would get around its limit.
         is_throttled = connection.owed >= _IN_FLIGHT_MAX * 0.9
-        if connection.is_silent and connection.reports_progress and not is_throttled:
+        if connection.is_silent and not is_throttled:
             self._needs_dial.set()
 
     def _verify(self, connection: Connection) -> bool:
@@ -358,7 +355,7 @@ class Link:
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
         if self.connection is connection:
-            self.connection, self.has_plain_watches = None, False
+            self.connection = None
             self._hooks.route()
             self.reason, self.cause = self._named(reason), connection.cause
             self._lost.set()

@@ -6,7 +6,7 @@ leaves with the connection's next frame of requests. Losing a report is safe: th
 
 from typing import Final
 
-from paxoskv.core.retry import ACKNOWLEDGEMENTS_MAX, ID_BYTES, SettledIds, timestamp_of
+from paxoskv.core.retry import ACKNOWLEDGEMENTS_MAX, ID_BYTES
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
@@ -20,22 +20,16 @@ class SettledReport:
     def __init__(self) -> None:
         self.count = 0
         """The number of ids in the report."""
-        self.for_old_node: SettledIds | None = None
-        """Set if the node takes no reports, as up to 0.3.0. The client must then attach the ids to its own writes."""
         self._by_key: dict[bytes, bytes] = {}
         self._ids_per_frame = 1
         self._full_frames = b""
 
     def configure(self, hello: wire.NodeHello) -> None:
-        """Follow the node's capabilities and limits."""
-        self.for_old_node = None if wire.SETTLED_IDS in hello.capabilities else self.for_old_node or SettledIds()
+        """Follow the node's limit on the size of keys."""
         self._ids_per_frame = min(ACKNOWLEDGEMENTS_MAX, 1 + _KEYS_BYTES_MAX // max(hello.key_bytes_max, 1))
 
     def add(self, key: bytes, first_copy: bytes) -> None:
         """Add the id of a write that was sent exactly once and has been answered."""
-        if self.for_old_node is not None:
-            self.for_old_node.add([(key, first_copy[:ID_BYTES])], timestamp_of(first_copy) / 1000)
-            return
         self._by_key[key] = self._by_key.get(key, b"") + first_copy[:ID_BYTES]
         self.count += 1
         if not self.count % self._ids_per_frame:

@@ -62,8 +62,6 @@ class Topology:
         self.links = list(endpoints)
         self.by_node: dict[int, Link] = {}
         self.fetch: asyncio.Task[None] | None = None
-        self.may_prefer = True
-        """The simulator clears this for a client that spreads its keys as release 0.2.0 does."""
         self.is_preferring = False
         """Whether calls go to the preferred nodes."""
         self._discover = discover
@@ -159,7 +157,7 @@ class Topology:
         if self._placement is not None:
             placement = self._placement
             # Preferring a node needs the TAKE_OVER feature. Without it, only a key's home inserts the key in one round.
-            self.is_preferring = self.may_prefer and bool(placement.preferred) and self.has_feature(features.TAKE_OVER)
+            self.is_preferring = bool(placement.preferred) and self.has_feature(features.TAKE_OVER)
             routes = {group: self._route_of(placement, group) for group in placement.groups}
             self._routes = (placement, routes) if len(routes) > 1 else routes[placement.groups[0]]
 

@@ -50,7 +50,7 @@ class GivenIdRequest(RetryingRequest):
             self._write_copies().resend()
         self._first = self._given
         assert connection.hello is not None
-        # A node drops the digest until that feature is enabled (R18), but one of an older release would refuse it.
+        # A node drops the digest until that feature is enabled (R18).
         takes_digests = features.WRITE_DIGESTS in connection.hello.capabilities
         return self._given if takes_digests else self._given[: retry.HEADER_BYTES]
 

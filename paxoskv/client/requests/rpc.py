@@ -36,7 +36,7 @@ async def call[ResultT](
     repeats_unknown: bool = True,
     repeats_refused: bool = True,
 ) -> ResultT:
-    """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release.
+    """Run a call on the node with this id, or on any responsive node.
 
     The nodes in `ask_last` get the call only if no other responsive node takes it.
     With `is_write`, every failure after an attempt that may have taken effect raises OutcomeUnknown.

@@ -9,14 +9,13 @@ from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
 from paxoskv.client.store import is_transient
-from paxoskv.core.errors import BadRequest, PaxosKVError
+from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.scan import ALL_SLOTS
 from paxoskv.core.watch.messages import (
     BASIC_FIELDS,
     CLOSE,
     CONFIRM,
     DOUBT,
-    PLAIN_FIELDS,
     RESCAN,
     WAIT,
     WATCH_CALL,
@@ -79,11 +78,6 @@ class Polls:
         """The slots that `link` has left out ever since its first partial scan. Reading one of them is progress."""
         self._failure: PaxosKVError | None = None
 
-    @property
-    def can_confirm(self) -> bool:
-        """Whether the node can be asked to answer although nothing has changed."""
-        return self.link is None or not self.link.has_plain_watches
-
     async def next_batch(self, waits: bool) -> WatchBatch:
         """Poll once. Without `waits`, the node answers at once. After an error, the next call tries another node."""
         if self.link is None or self.is_scanning or self._partial_since == math.inf:
@@ -107,13 +101,14 @@ class Polls:
         action = self._poll.action if waits or self._poll.action == RESCAN else CONFIRM
         poll = self._poll._replace(action=action, has_state=self.has_state and has_feeds(link))
         try:
-            batch = await self._call(link, poll)
+            batch = await link.call(WATCH_CALL, known_fields(link, poll), WatchBatch, fails_over=True)
         except PaxosKVError as error:
             if is_transient(error):
                 self._unread[link], self._failure = ALL_SLOTS, error
                 self._failover.tried.add(link)
                 self.close()
             raise
+        self.is_scanning = bool(batch.cursor)
         self._poll = poll._replace(action=WAIT, cursor=batch.cursor)  # Starting over could starve the last keys (W5).
         self.lacks_values = poll.has_state and bool(batch.cursor or batch.ends_scan)
         if batch.unread:
@@ -140,7 +135,7 @@ class Polls:
             return  # A node that takes over the watch scans.
         # Without a connection the call must fail, because the node may still have the watch.
         if link.connection is not None and link.connection.verified and not has_feeds(link):
-            return  # An older node sends every renewal.
+            return  # A node of 0.6.0 sends every renewal.
         watch_id = self._poll.watch_id
         try:
             await link.call(WATCH_CALL, self._poll._replace(action=DOUBT, keys=keys), type(None), fails_over=True)
@@ -154,7 +149,7 @@ class Polls:
         Cancelling the poll is not enough. If the node has already replied, it keeps the watch for the next poll.
         """
         link, self.link, self._partial_since, self._stalled = self.link, None, math.inf, 0
-        if link is not None and not link.has_plain_watches:
+        if link is not None:
             link.notify(WATCH_CALL, known_fields(link, self._poll._replace(action=CLOSE)))
 
     def _pick(self, wanted: int) -> Link | None:
@@ -182,18 +177,3 @@ class Polls:
         # its changes would never arrive. A new id makes the node start with the current state.
         self._poll = self.topic.new_poll(WAIT)._replace(cursor=self._poll.cursor)
         return link
-
-    async def _call(self, link: Link, poll: Poll) -> WatchBatch:
-        if not link.has_plain_watches:
-            try:
-                batch = await link.call(WATCH_CALL, known_fields(link, poll), WatchBatch, fails_over=True)
-            except BadRequest as error:
-                if "malformed request" not in str(error):
-                    raise
-                link.has_plain_watches = True
-            else:
-                self.is_scanning = bool(batch.cursor)
-                return batch
-        batch = await link.call(WATCH_CALL, poll[:PLAIN_FIELDS], WatchBatch, fails_over=True)
-        self.is_scanning = (self.is_scanning or batch.begins_scan) and not batch.ends_scan
-        return batch._replace(is_current=not self.is_scanning)

@@ -412,7 +412,7 @@ class WatchReader:
 
     def _follows_gap(self, sent_at: float) -> bool:
         """Whether the latest answer was no longer recent at this time. A poll must not bring it back to life (W7)."""
-        return sent_at >= self._batch_at + _RECENT_S and self._polls.can_confirm
+        return sent_at >= self._batch_at + _RECENT_S
 
     def _look_at_inbox(self) -> None:
         if self._inbox and self._follows_gap(self._inbox[0].poll.sent_at):

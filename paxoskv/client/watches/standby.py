@@ -20,7 +20,6 @@ from paxoskv.client.watches.backlog import Backlog
 from paxoskv.client.watches.polls import Polls, known_fields
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.watch.messages import CLOSE, STAND_BY, WATCH_CALL, Versions
-from paxoskv.wire.client import STANDBYS
 
 # How often a watch without a standby looks for room on a connection. A node that connects is noticed at once.
 _VACANCY_S: Final = 60.0
@@ -105,8 +104,5 @@ class Standby:
 
 
 def takes_standby(link: Link) -> bool:
-    """Whether the node's release serves standbys, and the connection has room for another."""
-    connection = link.connection
-    if connection is None or connection.hello is None:
-        return False
-    return STANDBYS in connection.hello.capabilities and len(connection._standby) < _STANDBYS_MAX
+    """Whether the link has a connection with room for another standby."""
+    return link.connection is not None and len(link.connection._standby) < _STANDBYS_MAX

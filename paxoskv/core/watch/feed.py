@@ -55,7 +55,6 @@ class Watch:
         "feed",
         "is_current",
         "is_standby",
-        "partial_since",
         "position",
         "reply",
         "scan_began_at",
@@ -66,7 +65,7 @@ class Watch:
         "waits",
     )
 
-    def __init__(self, feed: Feed, cursor: bytes | None, unread: int, is_standby: bool, skips_renewals: bool) -> None:
+    def __init__(self, feed: Feed, cursor: bytes | None, is_standby: bool, skips_renewals: bool) -> None:
         self.feed = feed
         self.is_standby = is_standby
         """A standby loses changes where another watch would scan (W10)."""
@@ -76,10 +75,8 @@ class Watch:
         """The watcher may hold another value than a change up to this number has, so it gets the next renewal (W13)."""
         self.cursor = cursor
         """Where the scan in progress continues."""
-        self.unread = unread
+        self.unread = 0
         """The slots that the last scan has left out."""
-        self.partial_since = inf
-        """When a scan first ended with unread slots, if it still has some."""
         self.slowest_page_s = 0.0
         self.scan_began_at = -inf
         self.reply: Reply | None = None
@@ -391,7 +388,6 @@ class Feed:
         """Return whether the scan leaves the watcher current."""
         now = self._host.now()
         watch.unsure_until = self.changes.last
-        watch.partial_since = min(watch.partial_since, now) if watch.unread else inf
         must_scan = self._must_scan(watch)
         if not must_scan:
             self.shards.record_scan(watch.slowest_page_s)

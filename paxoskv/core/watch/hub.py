@@ -47,19 +47,18 @@ class Hub:
         self,
         interest: Interest,
         cursor: bytes | None = None,
-        unread: int = 0,
         is_standby: bool = False,
         skips_renewals: bool = False,
     ) -> Watch:
         """Start a watch. Its first batches are the current state.
 
-        With `cursor`, they first finish the watcher's earlier scan, which has left out the `unread` slots (W5).
+        With `cursor`, they first finish the watcher's earlier scan (W5).
         """
         if (feed := self.feeds.get(interest)) is None:
             feed = self.feeds[interest] = Feed(self._host, interest, self._pages, self._expiries, self._hinted_max)
             self._interests.update(interest, True)
             self._host.follow(interest, True)
-        watch = Watch(feed, cursor, unread, is_standby, skips_renewals)
+        watch = Watch(feed, cursor, is_standby, skips_renewals)
         feed.watches[watch] = None
         return watch
 

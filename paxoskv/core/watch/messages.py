@@ -1,28 +1,18 @@
 """The request and the reply of the watch call.
 
-A node refuses a longer tuple than it knows. One without the capability `WATCH_FEEDS` knows the first `BASIC_FIELDS`
-fields of a poll. Release e889a799 knows only the first `PLAIN_FIELDS` fields of a poll and of a batch.
-
-Its client with a current node: the node keeps the cursors of recently forgotten watches, so W5 holds until the client
-changes nodes. W8 does not hold. After five seconds with unread slots the node fails the poll, so that the client tries
-another. A scan with unread slots is not marked as ended, so a delete that only a scan can find waits for the shard.
-
-A current client with its node: the client sends plain polls on that connection, and W5 and W6 do not hold. The watch
-counts as current after any batch that leaves no scan unfinished.
+A node refuses a longer tuple than it knows. One of release 0.6.0 lacks the capability `WATCH_FEEDS`, and knows the
+first `BASIC_FIELDS` fields of a poll.
 """
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 WATCH_CALL: Final = "watch"
-PLAIN_FIELDS: Final = 3
 BASIC_FIELDS: Final = 5
 DOUBTED_MAX: Final = 256
 """The most keys in one `DOUBT`."""
 
 # The actions of a poll.
-PLAIN: Final = 0
-"""Like `WAIT`, from a client that knows only the plain fields."""
 WAIT: Final = 1
 """Answer when something may have changed."""
 CONFIRM: Final = 2
@@ -43,7 +33,8 @@ class Poll(NamedTuple):
     watch_id: bytes
     key: bytes
     is_prefix: bool
-    action: int = PLAIN
+    action: int = 0
+    """The default lets a client that sends none learn that it is too old."""
     cursor: bytes = b""
     """From the last batch. A node that does not know the id first finishes that scan."""
     skips_renewals: bool = False

@@ -4,10 +4,9 @@ import asyncio
 from typing import Final
 
 from paxoskv.core import errors, features
-from paxoskv.core.lost_votes import Damaged
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import UNBOUNDED, ScanOperation, after, size_of_items
+from paxoskv.core.scan import UNBOUNDED, ScanOperation, size_of_items
 from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.frontends.access import Session
@@ -15,10 +14,9 @@ from paxoskv.frontends.future_target import FutureTarget, raise_if_error
 from paxoskv.frontends.refusals import error_of
 from paxoskv.server.admin.index_check import IndexCheck
 from paxoskv.server.admin.restore_state import RestoreState
-from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
 from paxoskv.server.clients.calls import Access
-from paxoskv.server.context import TASK_FAILED, NodeContext
+from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
 from paxoskv.server.membership.cluster_state import ClusterState
@@ -59,8 +57,6 @@ class BackupCalls:
         """Add the calls to the dispatcher."""
         calls = self._dispatcher.calls
         calls.register(wire.SOURCE, type(None), self._describe_source, Access.USER)
-        calls.register(wire.VERSIONS, bytes, self._read_versions, Access.USER)
-        calls.register(wire.FLOOR, type(None), self._read_floor, Access.USER)
         calls.register(wire.HAS_TRANSACTIONS, type(None), self._has_transactions, Access.USER)
         calls.register(wire.OPEN_REPORT, type(None), self._open_report, Access.USER)
         calls.register(wire.TAKE_REPORT, wire.TakeReport, self._take_report, Access.USER)
@@ -79,26 +75,7 @@ class BackupCalls:
             )
         floors = await self._dispatcher.read_page(ScanOperation.of_floors())
         current = self._context.cluster_map
-        checks_index = features.REPLICA_CHECKSUMS in self._cluster.features
-        return wire.Source(current.replica_sets(), current.version_floor, floors.version_bound, checks_index)
-
-    # Versions.
-
-    async def _read_versions(self, caller: Session, start: bytes) -> wire.Versions:
-        _check_reads_all(caller)
-        try:
-            return await read_versions(self._storage, start, self._context.cluster_map.version_floor)
-        except Damaged as error:
-            # The error of a call would reach only its client.
-            self._context.loop.call_exception_handler({"message": TASK_FAILED, "exception": error})
-            raise
-
-    async def _read_floor(self, caller: Session, request: None) -> int:
-        """Bound the versions of the tombstones that this node has collected, for when `Source.collected` is missing."""
-        _check_reads_all(caller)
-        # No key is in this range, so the page's bound has nothing else to cover.
-        page = await self._dispatcher.read_page(ScanOperation(b"", after(b""), keys_only=True, limit=1))
-        return page.version_bound
+        return wire.Source(current.replica_sets(), current.version_floor, floors.version_bound)
 
     # Reports of commits (X18).
 

@@ -1,6 +1,6 @@
 """Bounds the versions in a node's checkpointed records, including those of deleted keys.
 
-This reads the whole store. A salvage needs it, and so does a backup with an older release on either side.
+This reads the whole store. A salvage needs it.
 """
 
 from typing import Final

@@ -1,7 +1,7 @@
 """Listens on the peer port before a node opens its database, in order to learn who is already running.
 
 Members keep dialing a peer that is down, and begin each connection with their handshake. The listener reads that and
-sends nothing, so they only see that the node is still down. `upgrade_check` and `founding_check` decide what to do.
+sends nothing, so they only see that the node is still down. `founding_check` decides what to do.
 """
 
 import asyncio

@@ -36,8 +36,6 @@ class SavedSettings(Struct, frozen=True):
     """The value of `--node` with which this node joined, in lower case."""
     keeps_tls: bool = False
     """The node joined without cluster.toml, so its saved `tls_dir` applies unless another one is given."""
-    oldest_peer_release: str = ""
-    """`features.OLDEST_PEER_RELEASE` of the release that has last opened the database. Up to 0.5.0, it is empty."""
     protection: str = UNSTATED
     """Whether the node may be open to the network; see `lifecycle.protection`."""
     file_epoch: int = 0

@@ -6,7 +6,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core.errors import StorageError
-from paxoskv.core.features import OLDEST_PEER_RELEASE
 from paxoskv.runtime.logs import Log
 from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle import node_files
@@ -29,7 +28,6 @@ class SettingsFile:
         self._storage = storage
         self._settings = replace(
             settings,
-            oldest_peer_release=OLDEST_PEER_RELEASE,
             file_epoch=storage.membership.file_epoch,
             cluster_id=stored_cluster_id(storage),
         )

@@ -260,8 +260,6 @@ class PeerLink:
             except peer.Refused as error:
                 refusal, cause = str(error), error.refusal
                 reason = f"the peer refused: {refusal}"
-                if error.witness is not None and not cause.kind:  # Release 0.5.0 sends a witness, but no kind.
-                    cause = Refusal(node=self._context.id)
                 if isinstance(error, peer.IdTaken):
                     self._host.on_id_taken(error.witness)
             except Incompatible as error:

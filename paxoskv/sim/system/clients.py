@@ -23,16 +23,14 @@ _BURSTS: Final = (1, 1, 1, 2, 4, 12)
 _TIMEOUTS_S: Final = (0.02, 0.3, 2.0, 5.0, 5.0)
 
 
-def draw_client(rng: random.Random, endpoints: list[str], hashing: float) -> Client:
-    """Create an unconnected client with random options. See `Scenario.hashing`."""
-    kv = new_client(
+def draw_client(rng: random.Random, endpoints: list[str]) -> Client:
+    """Create an unconnected client with random options."""
+    return new_client(
         endpoints,
         prefer=rng.choice((None, rng.randrange(len(endpoints)))),
         retry_writes=rng.random() < 0.8,
         discover=rng.random() < 0.8,
     )
-    kv._router._topology.may_prefer = not (hashing and rng.random() < hashing)
-    return kv
 
 
 async def run_in_bursts(

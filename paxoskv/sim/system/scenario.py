@@ -157,8 +157,6 @@ class Scenario:
     transaction_watchers: int = 0
     fencers: int = 0
     """Clients whose writes are conditional on a lock."""
-    hashing: float = 0.0
-    """The share of native clients that spread their keys by hash under either routing setting, as released ones do."""
     gateways: int = 0
     """If there are any, all Redis clients but the pipeliners use only them."""
     pipeliners: int = 0
@@ -232,7 +230,7 @@ def _add_routing(scenario: Scenario) -> Scenario:
         for index, start_s in enumerate(starts)
     ]
     faults = tuple(sorted([*scenario.faults, *commands], key=lambda fault: fault.start_s))
-    return replace(scenario, faults=faults, hashing=rng.choice((0.0, 0.0, 0.5)))
+    return replace(scenario, faults=faults)
 
 
 def _leave_room_for_progress(scenario: Scenario) -> Scenario:

@@ -28,7 +28,7 @@ from paxoskv.sim.system.simulation import simulate
 
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
-    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing", "gateways"),
+    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "gateways"),
     *("other_cache_bytes", "old_journals", "pipeliners", "crowd", "blanks", "excess_blanks"),
 )
 """The parameters that 0 switches off. The others must be positive."""

@@ -241,7 +241,7 @@ class _Simulation:
             self._start_native(f"fencer-{number}", partial(fencing.write_fenced, world))
 
     def _draw_client(self, rng: random.Random) -> Client:
-        return draw_client(rng, self._cluster.first_endpoints, self._world.scenario.hashing)
+        return draw_client(rng, self._cluster.first_endpoints)
 
     def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
         rng = self._world.new_rng(f"{name} calls")

@@ -569,7 +569,7 @@ def answers(node: NodeConfig, cluster: str) -> bool:
     """Whether the expected node completes a handshake on its client port. Id 0 matches any node."""
     try:
         with _connect(node) as connection:
-            connection.sendall(client.pack_legacy_hello())  # Nodes of every release accept it.
+            connection.sendall(client.pack_hello())
             frames = framing.FrameBuffer(64 * 1024)
             while data := connection.recv(65536):
                 for body in frames.feed(data):

@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import paxoskv
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.core.address import Address
 from paxoskv.core.errors import LockTimeout, PaxosKVError
 from paxoskv.tools.local.proxy import LinkProxy
@@ -63,11 +62,9 @@ class Lockers:
         """When each current holder's `held` was last seen to be true."""
 
     async def begin(self) -> None:
-        """Contend once before the faults, unless the cluster is of a release that has no locks."""
+        """Contend once before the faults."""
         if not self._history.skipped:
-            for error in await self._take_turns():
-                if isinstance(error, CallsUnsupported):
-                    self._history.skipped = str(error)
+            await self._take_turns()
 
     async def run(self, until: float, cuts_off_holders: bool, pace: Pace | None = None) -> None:
         """Contend until the given monotonic time. `cuts_off_holders` stalls some until they lose the lock."""

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 import paxoskv
-from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.sim.history.calls import CallRecorder
 
 _KEYS_MAX: Final = 4
@@ -27,7 +26,7 @@ async def watching(kv: paxoskv.Client, keys: Sequence[bytes], recorder: CallReco
             task.cancel()
         await kv.close()
     for task in tasks:
-        with contextlib.suppress(asyncio.CancelledError, CallsUnsupported):
+        with contextlib.suppress(asyncio.CancelledError):
             await task
 
 

@@ -19,7 +19,7 @@ from unittest import mock
 
 import pytest
 from click.testing import CliRunner
-from compat.release import COMMITS, FIRST, Release
+from compat.release import PREVIOUS, Release
 from harness.members import growable_cluster
 from harness.mutants import Mutant, planted
 from harness.processes import running_cluster, started
@@ -514,7 +514,7 @@ def test_a_lone_caller_discovers_a_new_member(tmp_path):
             assert time.monotonic() < deadline
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_released_nodes_serve_a_lone_caller(tmp_path, commit, steady):
     try:
         release = Release.export(commit, tmp_path)
@@ -522,15 +522,11 @@ def test_released_nodes_serve_a_lone_caller(tmp_path, commit, steady):
         pytest.skip(f"needs commit {commit} in the git history")
     nodes = launcher.LocalCluster(launcher.prepare(tmp_path / "nodes", 3, launcher.free_base_port(3), "paxos"))
     with release.running(nodes), paxoskv.sync.connect(nodes.endpoints, timeout=WAIT_S) as kv:
-        if commit != FIRST:
-            eventually(lambda: all(link.usable and link.connection.takes_ids for link in kv._client._router.links))
+        eventually(lambda: all(link.usable and link.connection.takes_ids for link in kv._client._router.links))
         assert [kv.incr("n").value for _ in range(30)] == list(range(1, 31))
-        if commit == FIRST:
-            assert not kv._caller._loans, "that release has no operation ids"
-        else:
-            borrow(kv, b"n")
-            with loop_blocked(kv):
-                assert kv.incr("n").value == 31
+        borrow(kv, b"n")
+        with loop_blocked(kv):
+            assert kv.incr("n").value == 31
 
 
 def test_writes_without_ids_go_through_the_loop(plain, key, steady):

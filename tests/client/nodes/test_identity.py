@@ -8,6 +8,7 @@ from client.fake_node import FakeNode
 import paxoskv
 from paxoskv.tools.load.generator import Generator
 from paxoskv.tools.load.plan import Plan
+from paxoskv.wire import client as wire
 
 Pair = tuple[FakeNode, FakeNode]
 OTHER_ID = "b" * 32
@@ -37,36 +38,22 @@ async def test_a_node_that_later_learns_another_id_gets_no_request(pair: Pair) -
     assert (len(first.seen), second.seen) == (2, [])
 
 
-async def test_a_node_without_negotiation_is_used_until_an_id_is_pinned(pair: Pair) -> None:
+@pytest.mark.parametrize("lacking", wire.NODE_CAPABILITIES)
+async def test_a_node_that_is_too_old_gets_neither_a_login_nor_a_request(pair: Pair, lacking: str) -> None:
     old, new = pair
-    old.cluster_id, new.cluster_id = None, ""
-    async with paxoskv.connect([old.address, new.address], prefer=0) as kv:
+    old.node_capabilities = tuple({*wire.NODE_CAPABILITIES} - {lacking})
+    async with paxoskv.connect([old.address, new.address], prefer=0, user="ada", password="secret") as kv:
         await kv.put("k", "v")
-        new.learn_id(OTHER_ID)
-        assert all(status["up"] for status in await kv.status())
-        await kv.put("k", "w")
-    assert (len(old.seen), len(new.seen)) == (1, 1)
+        status = (await kv.status())[0]
+    assert (status["cause"], "upgrade the cluster" in status["error"]) == ("refused", True)
+    assert (old.logins_seen, old.seen, len(new.seen)) == (0, [], 1)
 
 
-@pytest.mark.parametrize("initial", ["", None])
-async def test_the_load_generator_works_with_forming_and_old_clusters(node: FakeNode, initial: str | None) -> None:
-    node.cluster_id = initial
+async def test_the_load_generator_waits_for_a_forming_cluster(node: FakeNode) -> None:
+    node.cluster_id = ""
     loading = asyncio.create_task(Generator(Plan([node.address], keys=3)).prepare())
-    if initial == "":
-        await asyncio.wait([loading], timeout=0.05)
-        assert node.seen == []
-        node.learn_id(OTHER_ID)
+    await asyncio.wait([loading], timeout=0.05)
+    assert node.seen == []
+    node.learn_id(OTHER_ID)
     await loading
     assert len(node.seen) == 3
-
-
-async def test_the_load_generator_stops_when_the_cluster_is_rebuilt(node: FakeNode) -> None:
-    running = asyncio.create_task(Generator(Plan([node.address], clients=1, keys=1, load=False, duration_s=30)).run())
-    await node.until(lambda: bool(node.seen))
-    await node.stop()
-    node.seen.clear()
-    node.cluster_id = OTHER_ID
-    await node.start()
-    with pytest.raises(paxoskv.BadRequest, match=OTHER_ID):
-        await running
-    assert node.seen == []

@@ -40,16 +40,16 @@ async def test_a_copy_has_the_same_id_is_marked_and_is_never_acknowledged(nodes,
     assert first.seen[0].retry[retry.ID_BYTES :] == b"\0"
     assert second.seen[0].retry == first.seen[0].retry[: retry.ID_BYTES] + b"\1"
     await kv.incr("n")
-    assert len(second.seen[-1].retry) == retry.HEADER_BYTES
+    assert first.settled_ids == second.settled_ids == []
 
 
 async def test_ids_use_the_nodes_clock_and_a_single_copy_is_acknowledged(nodes, kv):
     without_hedges(kv)
     await kv.incr("n")
     await kv.incr("n")
-    earlier, later = [request.retry for request in nodes[0].seen]
+    earlier = nodes[0].seen[0].retry
     assert 0 <= retry.timestamp_of(earlier) - nodes[0].wall_ms < 60_000
-    assert later[retry.HEADER_BYTES :] == earlier[: retry.ID_BYTES]
+    assert nodes[0].settled_ids == [earlier[: retry.ID_BYTES]]
 
 
 @pytest.mark.parametrize("status", [paxoskv.Unavailable.status, paxoskv.PermissionDenied.status, retry.REFUSED])

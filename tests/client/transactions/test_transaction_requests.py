@@ -9,25 +9,14 @@ import paxoskv
 from paxoskv.core import features, operations, transaction
 from paxoskv.core.results import Result
 from paxoskv.wire import client as wire
-from paxoskv.wire.lock_queue import LOCK_QUEUES
 
-CURRENT = (LOCK_QUEUES, features.RETRYABLE_WRITES)
+CURRENT = (features.RETRYABLE_WRITES,)
 ENABLED = (*CURRENT, features.TRANSACTIONS)
 DONE = transaction.encode(transaction.Answer([Result(operations.OK, None, 7)]))
 
 
 def answer_with(node, value, status=operations.OK):
     node.capabilities, node.answer_as = ENABLED, lambda identifier: wire.Answer(identifier, status, value, 0)
-
-
-@pytest.mark.parametrize("cluster_id", [None, "a" * 32])
-async def test_an_older_release_gets_no_transaction_and_the_call_does_not_wait(node, cluster_id):
-    node.cluster_id = cluster_id
-    async with paxoskv.connect(node.address, timeout=3600) as kv, asyncio.timeout(30):
-        for call in (kv.atomic().delete("a").commit(), kv.snapshot(["a"]), kv.transact(lambda tx: tx.delete("a"))):
-            with pytest.raises(paxoskv.Unavailable, match="release without transactions"):
-                await call
-    assert node.seen == []
 
 
 async def test_a_transaction_waits_for_a_current_node_to_enable_the_feature(node):

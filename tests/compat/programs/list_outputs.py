@@ -15,11 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from paxoskv.cli import main
 from paxoskv.server import config
-
-try:
-    from paxoskv.tools.local.launcher import http_address
-except ImportError:  # Release e889a799.
-    from paxoskv.local.launcher import http_address
+from paxoskv.tools.local.launcher import http_address
 
 COMMANDS = (
     "get absent",

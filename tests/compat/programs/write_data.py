@@ -7,7 +7,8 @@ Each kind of key exists twice: checkpointed into SQLite, and only in the journal
 - locked: like killed, with committed transactions and a backup of format 2. Afterwards, one transaction has committed
   but not released its keys, and another has locked its keys but not committed. From 0.3.0 on, it also has
   grouped transactions, an export and, in Paxos mode, keys that were written by take-overs.
-- secure: like killed, with TLS and users. Node 3 has missed the second user.
+- secure: like killed, with TLS and users. Node 3 has missed the second user. From 0.6.0 on, it also has a backup
+  with both users.
 - sharded: a fifth node has joined four with three replicas.
 - moving: a fourth node has been admitted, but has copied nothing.
 - replacing: an edit of cluster.toml replaces node 3 with node 4, which has copied nothing.
@@ -143,7 +144,7 @@ def write_with_stale_node(directory, mode, scenario, expected):
         run(survivors, "export", "--out", directory / "export")
     if is_secure:
         run(survivors, "user", "add", "reader", "--read", "journaled/", stdin="reader-password")
-    elif not IS_FIRST_RELEASE:
+    if HAS_GROUPS if is_secure else not IS_FIRST_RELEASE:
         run(survivors, "backup", directory / "backup", *["--allow-non-atomic"] * HAS_PARTIAL_BACKUPS)
     if scenario == "locked":
         leave_locks(cluster, expected)

@@ -17,7 +17,7 @@ import paxoskv.sync
 from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
-from paxoskv.core.watch.messages import Poll
+from paxoskv.core.watch.messages import WAIT, Poll
 from paxoskv.frontends import login_gate
 from paxoskv.frontends.access import Session
 from paxoskv.server.admin import user_calls
@@ -93,7 +93,6 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
     assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
     for name, request in (
         ("blank-keys", None),
-        (backup.FLOOR, None),
         (backup.HAS_TRANSACTIONS, None),
         (backup.OPEN_REPORT, None),
         (backup.TAKE_REPORT, backup.TakeReport(1, 1, False)),
@@ -102,7 +101,7 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
         (backup.READ_KEYS, backup.ReadKeys([b"a/k"], 1000)),
     ):
         assert user.try_call(name, request).status == DENIED, name
-    assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True)).status == DENIED
+    assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True, action=WAIT)).status == DENIED
 
 
 @pytest.mark.parametrize(

@@ -5,16 +5,18 @@ The rules are the same in both modes, so the cases alternate between them.
 
 import asyncio
 import sys
+from types import SimpleNamespace
 
 import pytest
+from compat.clusters import client_process
 from compat.release import (
     FIRST,
     SECOND,
     command,
     export_release,  # noqa: F401
 )
-from harness.members import edit_members, read_keys, settled, until_logged, write_keys
-from harness.waiting import until_status
+from harness.members import edit_members, read_keys, settled, until_logged
+from harness.waiting import eventually
 
 import paxoskv
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -54,12 +56,22 @@ def start_released(release, cluster, *nodes):
         cluster.wait_ready(node)
 
 
+def evaluate(release, endpoints, expression):
+    """Use the release's own client, because the current one refuses its nodes."""
+    with client_process(SimpleNamespace(endpoints=endpoints), release.environment) as client:
+        return client(expression)
+
+
+def write_keys(release, endpoints, count=200):
+    assert evaluate(release, endpoints, f"len([kv.put(b'kept/%d' % n, b'%d' % n) for n in range({count})])") == count
+    return {b"kept/%d" % n: b"%d" % n for n in range(count)}
+
+
 @pytest.fixture
-async def expected(release, cluster):
+def expected(release, cluster):
     """Write keys with the release, and stop it once every node has the cluster id."""
     with release.running(cluster):
-        async with paxoskv.connect(cluster.endpoints) as kv:
-            return await write_keys(kv)
+        return write_keys(release, cluster.endpoints)
 
 
 def interrupt_member_command(release, cluster, node):
@@ -115,8 +127,7 @@ async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluste
     edit_members(cluster, replacing=[5])
     start_released(release, cluster, 2, 3, 4, 6)
     await asyncio.to_thread(release.run, command("wait_until_ready", *cluster.endpoints[1:]))
-    async with paxoskv.connect(cluster.endpoints[1:]) as kv:
-        expected = await write_keys(kv, 2 * len(expected))
+    expected = write_keys(release, cluster.endpoints[1:], 2 * len(expected))
     cluster.stop_all()
     cluster.start_all()
     assert (await check_members(cluster, expected, without=[2, 3])).epoch == 0
@@ -126,8 +137,8 @@ async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluste
 async def test_a_node_that_was_copying_finishes_before_the_next_edit_is_applied(release, cluster, expected):
     edit_members(cluster, replacing=[3])
     start_released(release, cluster, 1, 4)  # One voter is no quorum to copy from.
-    async with paxoskv.connect(cluster.endpoints[2], discover=False) as kv:
-        await until_status(kv, lambda nodes: nodes[0]["peers"]["1"]["votes"])
+    has_voter = "[node['peers']['1']['votes'] for node in kv.status() if node.get('node') == 4] == [True]"
+    eventually(lambda: evaluate(release, cluster.endpoints[2:], has_voter) is True)
     cluster.stop_all()
     edit_members(cluster, adding=1)
     cluster.start_all()

@@ -24,6 +24,7 @@ def statuses(hosts, zones=None, sets=None, down=()):
             "address": f"n{node}:1",
             "node": node,
             "joining": False,
+            "clock": {"offset_s": None, "known": True},
             "peers": {str(each): {"state": "down" if each in down else "up"} for each in nodes if each != node},
             "membership": {"epoch": 0, "members": members},
             "replica_sets": sets or [list(nodes)],

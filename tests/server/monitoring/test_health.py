@@ -30,6 +30,7 @@ def report(node, sees, sets=((1, 2, 3),), epoch=0, **fields):
         "cluster": "c",
         "node": node,
         "joining": False,
+        "clock": {"offset_s": None, "known": True},
         "disk": "ok",
         "peers": {str(each): {"state": "up" if each in sees else "down"} for each in members if each != node},
         "membership": {"epoch": epoch, "members": [{"id": each, "client": f"n{each}"} for each in members]},
@@ -111,8 +112,8 @@ def test_only_voting_nodes_count_and_each_counts_once():
 
 def test_a_wrong_or_unknown_clock_degrades_the_cluster_but_costs_no_vote():
     right = report(1, [2, 3], clock={"known": True, "offset_s": 1.5})
-    right["peers"]["3"]["clock_offset_s"] = -60.0
-    health = assess([right, report(2, [1, 3], clock={"known": False, "offset_s": None}), report(3, [1, 2])])
+    behind = report(3, [1, 2], clock={"known": True, "offset_s": -60.0})
+    health = assess([right, report(2, [1, 3], clock={"known": False, "offset_s": None}), behind])
     assert (health.quorum, health.tolerated_failures) == (True, 1)
     assert [member.clock_offset_s for member in health.members] == [1.5, None, -60]
     assert health.summary == (
@@ -237,12 +238,6 @@ def test_a_node_that_does_not_pass_on_heartbeats_proves_a_quorum_but_no_margin()
     assert (health.quorum, health.tolerated_failures) == (True, 0)
 
 
-def test_a_node_that_does_not_pass_on_heartbeats_proves_no_quorum_that_it_denies_itself():
-    first = report(1, [2, 3])
-    first["membership"]["tolerated_failures"] = -1  # As when the disks of both peers hang.
-    assert not assess([first, failed(2, "unreachable"), failed(3, "unreachable")]).quorum
-
-
 def test_no_stop_is_safe_that_relies_on_a_node_that_did_not_answer():
     first, _, third = one_way_in()
     view = view_of([first, report(2, [1, 3]), third])
@@ -349,14 +344,6 @@ def test_the_clock_of_a_node_that_is_cut_off_is_not_blamed():
 
 def test_no_stop_is_safe_without_a_raft_leader():
     assert not check_stop(view_of(linked([], raft={"leader": 0})), [3]).safe
-
-
-def test_the_followers_of_an_older_raft_leader_are_judged_by_their_logs():
-    reports = linked([], raft={"leader": 1})
-    reports[0]["raft"] = {"leader": 1, "commit_index": 303, "followers": {"2": {"match": 2}, "3": {"match": 300}}}
-    assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [False, True, False]
-    reports[0]["lagging_followers"] = []
-    assert kinds(*reports) == []
 
 
 def test_no_stop_is_safe_if_an_endpoint_belongs_to_another_cluster():

@@ -7,10 +7,10 @@ from harness.rules import Rules
 from msgspec.structs import replace
 
 from paxoskv.core.errors import ProtocolError
+from paxoskv.core.features import REPLICA_CHECKSUMS
 from paxoskv.sim.system.network import flip_bit
 from paxoskv.sim.system.nodes import PEER_PORT
 from paxoskv.wire import client, framing, peer
-from paxoskv.wire.checksums import CHECKSUMS
 from sim.system.scripted import run
 from sim.system.test_lost_votes import send_hello
 
@@ -65,7 +65,7 @@ def test_a_damaged_receipt_is_counted_too():
 
 
 @pytest.mark.parametrize(
-    ("text", "bit", "within_s"), [(CHECKSUMS.encode(), 0, 0.2), (b"", 8, 2.2)], ids=["capability", "length"]
+    ("text", "bit", "within_s"), [(REPLICA_CHECKSUMS.encode(), 0, 0.2), (b"", 8, 2.2)], ids=["capability", "length"]
 )
 def test_a_damaged_handshake_is_repeated(text, bit, within_s):
     async def script(stage, _):
@@ -82,7 +82,7 @@ def test_a_link_that_keeps_damaging_frames_is_logged_once_and_redialed_at_a_limi
     async def script(stage, kv):
         route = stage.host(1).address, stage.host(3).address
         stage.world.network.damage[PEER_PORT] = lambda end, data: (
-            flip_bit(data, 100) if end.route == route and CHECKSUMS.encode() not in data else data
+            flip_bit(data, 100) if end.route == route and REPLICA_CHECKSUMS.encode() not in data else data
         )
         before = [len(stage.log(node).splitlines()) for node in (1, 3)]
         await asyncio.sleep(2)

@@ -12,7 +12,6 @@ from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.retry import as_resend
 from paxoskv.paxos.register import table_of
-from paxoskv.wire import client as wire
 from sim.system.scripted import run
 
 KEYS = [b"key/%d" % number for number in range(8)]
@@ -54,11 +53,8 @@ def test_clients_that_take_turns_leave_one_result_for_each_key(mode):
     run(script, mode)
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-def test_a_lone_writer_acknowledges_its_results_without_an_extra_packet(monkeypatch, is_old_node):
+def test_a_lone_writer_acknowledges_its_results_without_an_extra_packet(monkeypatch):
     monkeypatch.setattr(Connection, "_send_report", lambda _: pytest.fail("a report was sent alone"))
-    if is_old_node:
-        monkeypatch.setattr(wire, "CAPABILITIES", tuple({*wire.CAPABILITIES} - {wire.SETTLED_IDS}))
 
     async def script(stage, kv):
         for key in KEYS * 3:

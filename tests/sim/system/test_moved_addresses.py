@@ -307,7 +307,7 @@ def test_the_report_of_a_dead_node_does_not_bypass_a_forwarded_port(cuts_power):
 
 def test_children_that_are_forked_during_an_outage_inherit_the_new_addresses():
     def fork(stage, parent):
-        child = paxoskv.Client(stage.cluster.first_endpoints, timeout=20, prefer=None, linger=True)
+        child = paxoskv.Client(stage.cluster.first_endpoints, timeout=20, prefer=None)
         child._router.inherit(parent._router)
         child._start()
         return child

@@ -13,7 +13,7 @@ from paxoskv.client.watches.polls import Polls
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
-from paxoskv.core.watch.messages import WATCH_CALL, WatchBatch
+from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.sim.system.disk import CHANNELS, JOURNAL
 from paxoskv.sim.system.scenario import draw
 from paxoskv.sim.system.simulation import simulate
@@ -76,23 +76,6 @@ async def follow(watch, state, seconds):
         else:
             state[event.key] = event.value
     return state
-
-
-async def plain_events(kv, prefix):
-    """Poll one node as a client of release e889a799 does. It starts again after an error."""
-    link, known = kv._router.links[0], {}
-    for number in itertools.count():
-        with contextlib.suppress(paxoskv.Unavailable):
-            while True:
-                reply = tuple[list[tuple[bytes, bytes | None, int, int]], bool, bool]
-                items, begins, ends = await link.call(WATCH_CALL, (b"%16d" % number, prefix, True), reply, True)
-                if begins:
-                    unlisted = set(known)
-                unlisted -= {item[0] for item in items}
-                for key, value, version, _ in items + [(key, None, 0, 0) for key in sorted(unlisted) if ends]:
-                    if known.get(key, 0) != version:
-                        known[key] = version
-                        yield key, value
 
 
 @contextlib.contextmanager
@@ -275,13 +258,12 @@ def test_a_slow_watcher_reaches_the_last_key_although_its_node_keeps_changing(mo
     run(script, mode)
 
 
-@pytest.mark.parametrize("client", ["current", "released"])
-@catches("W5", "server.clients.watches:Watches._open", "cursor or bookmark", "cursor", client="released")
-def test_a_watcher_that_its_node_forgets_after_each_page_reaches_the_last_key(client, monkeypatch):
+@catches("W5", "server.clients.watches:Watches._open", "poll.cursor or None", "None")
+def test_a_watcher_that_its_node_forgets_after_each_page_reaches_the_last_key(monkeypatch):
     monkeypatch.setattr("paxoskv.server.clients.watches._IDLE_S", 0.3)
 
     async def script(stage, kv):
-        events = kv.watch(prefix="p/") if client == "current" else plain_events(kv, b"p/")
+        events = kv.watch(prefix="p/")
         await consume_slowly(kv, events, lambda: asyncio.sleep(0.4))
 
     run(script)
@@ -601,39 +583,6 @@ def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach
                 state[event.key] = event.value
                 assert watch.is_complete == (len(state) == len(KEYS))
             assert state == dict.fromkeys(KEYS, b"old")
-
-    run(script, nodes=5, replicas=3)
-
-
-@catches("W6", "server.clients.watches:Watches._wait_while_partial", "not watch.unread or", "True or")
-def test_a_released_client_is_sent_away_by_a_node_that_lacks_a_shard():
-    async def script(stage, kv):
-        with stage.killed(3, 4), pytest.raises(paxoskv.Unavailable, match="some of the watched keys"):  # noqa: PT012
-            await asyncio.sleep(2)
-            for _ in range(5):
-                async with asyncio.timeout(10):
-                    await kv._router.links[0].call(WATCH_CALL, (bytes(16), b"p/", True), tuple[list, bool, bool], True)
-
-    run(script, nodes=5, replicas=3)
-
-
-@catches("W6", "server.clients.watches:_reply_to", " and not batch.unread", "")
-def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
-    async def script(stage, kv):
-        async def collect():
-            async for key, value in plain_events(kv, b"p/"):
-                state[key] = value  # noqa: PERF403  # The test looks at it meanwhile.
-
-        await kv.put_many(dict.fromkeys(KEYS, "old"))
-        state, lost = {}, without_quorum(stage, (3, 4))
-        collecting = asyncio.create_task(collect())
-        await asyncio.sleep(0.5)
-        with stage.killed(3, 4):
-            await asyncio.sleep(2)
-            await kv.put_many({key: "new" for key in KEYS if key not in lost})
-            await asyncio.sleep(4)
-            assert state == dict.fromkeys(KEYS, b"new") | dict.fromkeys(lost, b"old") != dict.fromkeys(KEYS, b"new")
-        collecting.cancel()
 
     run(script, nodes=5, replicas=3)
 
