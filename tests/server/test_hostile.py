@@ -14,6 +14,7 @@ from paxoskv.core import errors, operations
 from paxoskv.runtime import partial_requests
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire import client, framing, peer
+from paxoskv.wire.peer_refusal import REFUSAL_KINDS
 
 
 def _frame(body: bytes) -> bytes:
@@ -193,7 +194,7 @@ async def _refusal(cluster: LocalCluster, hello: peer.PeerHello) -> str:
 async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalCluster) -> None:
     name = cluster.config.cluster
     right = peer.PeerHello("paxos", name, 1, 2, 1, 7, "not its disk", 0, True, (1, 2, 3), 1024, 1 << 20)
-    right = replace(right, capabilities=peer.CAPABILITIES)
+    right = replace(right, capabilities=(*peer.CAPABILITIES, REFUSAL_KINDS))
     assert "belongs to cluster 'other'" in await _refusal(cluster, replace(right, cluster="other"))
     assert "raft mode" in await _refusal(cluster, replace(right, mode="raft"))
     assert "a different disk" in await _refusal(cluster, right)

@@ -10,7 +10,7 @@ import sys
 import paxoskv
 
 ROUNDS_PER_BARRIER = 2
-DURATION_S_MAX = 240
+DURATION_S_MAX = 600
 
 
 class Load:

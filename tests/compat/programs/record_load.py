@@ -13,7 +13,7 @@ import paxoskv
 from paxoskv.check import Recorder, write_jsonl
 
 ROUNDS_PER_BARRIER = 5
-DURATION_S_MAX = 240
+DURATION_S_MAX = 600
 NOT_APPLIED = (paxoskv.Unavailable, paxoskv.NotReached, paxoskv.ShuttingDown, paxoskv.Overloaded)
 
 
