@@ -5,7 +5,6 @@ import json
 import re
 import shlex
 import signal
-from unittest.mock import AsyncMock
 
 import pytest
 from harness.backups import read_backup, run, write_backup
@@ -15,7 +14,7 @@ from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 import paxoskv.sync
-from paxoskv.backup import abandon, export, loader, restore, retrying
+from paxoskv.backup import abandon, export, loader, restore
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.wire import backup as wire
@@ -274,22 +273,3 @@ def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_pat
         assert "admin right" in run(cluster, "compact", code=3, **reader).stderr
         assert run(cluster, "restore", path, **root).stdout == "restored 1 key\n"
         assert run(cluster, "get", "key", **reader).stdout.strip() == "value"
-
-
-async def test_a_backup_fails_unless_enough_nodes_report_their_deleted_versions(raft, tmp_path, monkeypatch):
-    silent = {3}
-
-    async def call_unless_silent(kv, name, *arguments, node=None):
-        if node in silent and name == wire.FLOOR:
-            raise paxoskv.NotReached("no answer")
-        return await call(kv, name, *arguments, node=node)
-
-    monkeypatch.setattr(export, "call", call_unless_silent)
-    monkeypatch.setattr(retrying, "_PAUSES_S", ())
-    monkeypatch.setattr(export, "_check_source", AsyncMock(return_value=wire.Source(((1, 2, 3),), 0)))
-    async with paxoskv.connect(raft.endpoints, timeout=30) as kv:
-        await export.export(kv, tmp_path / "complete", print)
-        silent.add(2)
-        with pytest.raises(paxoskv.NotReached, match=r"\[2, 3\] did not answer"):
-            await export.export(kv, tmp_path / "incomplete", print)
-    assert [path.name for path in tmp_path.iterdir()] == ["complete"]

@@ -44,8 +44,6 @@ NON_ADMIN_CALLS = {
     "user.passwd",
     "member.list",
     "backup.source",
-    "backup.versions",
-    "backup.floor",
     "backup.has-transactions",
     "backup.open-report",
     "backup.take-report",
@@ -90,7 +88,7 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
         assert anonymous.try_call(name).status == NO_LOGIN, name
     for name in calls.keys() - NON_ADMIN_CALLS:
         assert user.try_call(name).status == DENIED, name
-    assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
+    assert user.try_call("backup.source").status == DENIED
     for name, request in (
         ("blank-keys", None),
         (backup.HAS_TRANSACTIONS, None),
