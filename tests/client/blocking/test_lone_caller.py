@@ -623,7 +623,9 @@ def test_a_write_to_a_connection_that_the_loop_has_shut_down_raises_no_sigpipe(p
     former = signal.signal(signal.SIGPIPE, lambda *_: signals.append(True))
     try:
         with plain.connect() as kv:
-            channel = borrow(kv, key).channel
+            loan = borrow(kv, key)
+            loan._lock.acquire()  # As during a write. Otherwise the loop could close the channel.
+            channel = loan.channel
             channel.shutdown(socket.SHUT_RDWR)
             with pytest.raises(BrokenPipeError):
                 channel.send(b"x")
