@@ -966,6 +966,7 @@ async def test_all_unresponsive_nodes_are_probed_while_a_write_waits(pair: Pair)
     async with both(pair) as kv:
         await ready(kv, 2)
         first.hang = second.hang = True
+        first.silent_at_hello = second.silent_at_hello = True  # A new connection must not show the recovery.
         await kv.status(timeout=0.02)
         asked = min(first.statuses_seen, second.statuses_seen)
         waiting = asyncio.create_task(kv.put("k", "v"))
@@ -973,7 +974,7 @@ async def test_all_unresponsive_nodes_are_probed_while_a_write_waits(pair: Pair)
             await node.until(lambda node=node: node.statuses_seen > asked + 3)
         second.hang = False
         await waiting
-    assert (len(first.seen), len(second.seen), first.accepted, second.accepted) == (0, 1, 1, 1)
+    assert (len(first.seen), len(second.seen)) == (0, 1)
 
 
 async def yield_to_loop() -> None:

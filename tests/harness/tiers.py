@@ -34,6 +34,7 @@ ALWAYS_QUICK = {
     r"sim/test_simulation.py::test_regression_seeds_pass\[raft-73318\]": math.inf,
     r"compat/test_data.py::test_released_data_keeps.*killed": math.inf,
     r"compat/test_data.py::test_released_transactions": math.inf,
+    r"client_wheel/test_project.py": 3,
     r"test_layers.py": 3,
     r"test_import_cycles.py": 3,
     # One real cluster in each mode.
@@ -95,6 +96,8 @@ ALWAYS_IN_CI = (
     r"compat/test_upgrade.py::test_a_rolling_upgrade.*\[5e432809-paxos\]",
     r"compat/test_upgrade.py::test_a_secure_cluster.*\[5e432809-paxos\]",
     r"compat/test_older_clusters.py.*\[f28f7cd0-paxos",
+    # The installed client package.
+    r"client_wheel/test_installed.py",
     # Short searches.
     r"sim/test_simulation.py::test_regression",
     r"sim/test_simulation.py::test_random_runs_violate_no_property\[0-",

@@ -1,5 +1,6 @@
 """Detects the format of a history and reads it."""
 
+import codecs
 import itertools
 import re
 from collections import Counter
@@ -36,6 +37,8 @@ _JSON: Final = re.compile(rb'\s*+(\[\s*+)?\{\s*+(?=["}])')
 _JSON_TOKEN: Final = re.compile(rb'"((?:[^"\\]++|\\.)*+)"?(\s*+:)?|[{}]')
 _EDN_BLANK: Final = rb"(?:[\s,]++|;[^\n]*+)*+"
 _EDN: Final = re.compile(rb"%b[\[(]?%b(?:(?:#[A-Za-z][\w./-]*+)?\s*+\{%b:|#_|[\])])" % ((_EDN_BLANK,) * 3))
+# How much of a log must be valid UTF-8. Later bytes need not be, since a log quotes the output of other programs.
+_TEXT_BYTES: Final = 16
 _EMPTY: Final = "the history is empty: it has no client operations"
 """An error, because a broken recorder must not look like a correct store."""
 
@@ -287,7 +290,7 @@ def _detect_format(head: bytes) -> str:
     if _EDN.match(head):
         return "jepsen-edn"
     try:
-        head.partition(b"\n")[0].decode()
+        codecs.utf_8_decode(head[:_TEXT_BYTES])
     except UnicodeDecodeError as error:
         advice = "unpack the file if it is compressed, or save it as UTF-8"
         raise Unreadable(1, f"not valid UTF-8 ({error.reason}); {advice}") from None

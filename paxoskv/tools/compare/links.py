@@ -73,12 +73,6 @@ class Links:
         self._busy_until[sender] = max(now, self._busy_until.get(sender, now)) + size / self._bytes_per_s
         return self._busy_until[sender] - now
 
-    def set_stalled(self, number: int, is_stalled: bool) -> None:
-        """Begin or end a silent partition of a node. It does not affect what that node sends to a `before` port."""
-        for proxy, nodes in self._proxies.items():
-            if number in nodes:
-                self._loop.call_soon_threadsafe(proxy.stall if is_stalled else proxy.resume)
-
     def pair(self, number: int, port: int, source: int | None) -> frozenset[int]:
         """Return the two nodes of a connection. Without `source`, the caller is the owner of `port`."""
         source = source or self._owner(port)
