@@ -1385,7 +1385,7 @@ async def test_status_has_one_entry_for_each_endpoint_in_their_order(pair: Pair)
     first, second = pair
     async with both(pair) as kv:
         await ready(kv, 2)
-        second.hang = True
+        second.hang = second.silent_at_hello = True
         statuses = await kv.status(timeout=1.0)
     assert statuses[0] == {"node": 1, "mode": "fake", "address": first.address, "up": True}
     error = f"{second.address}: no answer within 1 s"

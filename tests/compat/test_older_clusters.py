@@ -1,11 +1,13 @@
 """Releases before the previous one: the two ways to upgrade from them, and the errors that their programs meet."""
 
 import json
+import shlex
 import subprocess
 import sys
 
 import pytest
 from harness.backups import run, write_backup
+from harness.manual import example
 from harness.processes import running_cluster, started
 from harness.waiting import eventually
 
@@ -106,7 +108,10 @@ def test_the_routing_cannot_be_set_until_the_last_upgraded_node_has_started(rele
         assert "upgrade all nodes" in run(cluster, "member", "set-routing", "spread", code=3).stderr
         cluster.start(3)
         wait_for_features(cluster, features.ALL)
-        assert run(cluster, "member", "set-routing", "spread").stdout == "routing: spread (was preferred)\n"
+        assert (
+            run(cluster, *shlex.split(example("docs/guides/tune.md", "set-routing spread"))[1:]).stdout
+            == "routing: spread (was preferred)\n"
+        )
 
 
 @pytest.mark.parametrize("commit", [FIFTH])

@@ -12,10 +12,8 @@ from harness.mutants import MethodMutant, planted
 
 import paxoskv
 from paxoskv.client.locks.strays import delete_own
-from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.sim.system.world import new_client
-from paxoskv.wire import client as wire
 from sim.system import scripted
 
 pytestmark = pytest.mark.interpreted
@@ -684,8 +682,8 @@ def test_names_up_to_the_key_limit_work_and_others_are_refused():
     run(script)
 
 
-def test_waiters_compete_where_the_nodes_have_no_queues(monkeypatch):
-    monkeypatch.setattr(wire, "CAPABILITIES", (wire.CLUSTER_ID, *features.ALL))
+def test_waiters_compete_if_the_queues_are_full(monkeypatch):
+    monkeypatch.setattr("paxoskv.server.clients.lock_queues.WAITERS_MAX", 0)
 
     async def script(stage, kv):
         served = []
