@@ -219,8 +219,9 @@ class Scanner(Component):
             size = sum(map(len, chain(page.keys, page.registers.values())))
             self._transit.reply(sender, message.number, page, size)
 
-        # A peer's catch-up sends the same request as its clients' scans, so it uses the listings too.
-        self.read(message.start, message.end, message.limit, message.keys_only, found, type(message) is Pages)
+        # Anti-entropy asks for FEW_KEYS at a time. A catch-up cannot be told from a client's long scan.
+        is_long = message.limit is None or message.limit > FEW_KEYS
+        self.read(message.start, message.end, message.limit, message.keys_only, found, is_long)
 
     def peer_restarted(self, peer: int) -> None:
         """Invalidate the requests of the peer's previous incarnation."""

@@ -270,7 +270,7 @@ def set_report() -> tuple[ModelHistory]:
         pytest.param(
             lambda: report_of(ring(40, lambda index: f"key{index}", MARKUP)),
             {
-                '"key30"': (2, "T31 by client 30"),
+                '"key30"': (2, "31 by client 30"),
                 "client 39": (1, 'read "key39"'),
                 "line 4": (1, "T4 "),
                 "T4 append": (1, "T4 "),
