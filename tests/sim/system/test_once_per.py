@@ -44,7 +44,6 @@ async def fail(lock):
 @rules.catches(
     "Z1", "covers only earlier periods", ONCE + "_read_is_covered", "< self._p", "<= self._p", "paxos", 0, False
 )
-@rules.catches("Z2", "a paused holder starts the job", ONCE + "run", "if not lock.held", "if False", "paxos", 2, True)
 def test_no_period_has_two_runs_under_random_faults(mode, seed, retry_failed):
     rng, runs, outcomes, processes = random.Random(seed), [], Counter(), {}
 
@@ -182,6 +181,23 @@ def test_a_holder_that_has_lost_the_lock_uses_up_no_period():
         with contextlib.suppress(paxoskv.LockNotHeld):
             await PeriodicJob(kv, "job", DAY, False).claim(lock)
         assert await kv.last_run("job") is None
+
+    run(script)
+
+
+@rules.catches("Z2", "a paused holder starts the job", ONCE + "run", "if not lock.held", "if False")
+def test_a_holder_that_resumes_after_its_claim_does_not_start_the_job_without_the_lock():
+    class Paused(PeriodicJob):
+        async def claim(self, lock):
+            is_claimed = await super().claim(lock)
+            self._machine._booted_at -= DAY  # The monotonic clock has moved on, and no timer has fired yet.
+            return is_claimed
+
+    async def script(stage, kv):
+        runs = []
+        with pytest.raises(paxoskv.LockLost):
+            await Paused(kv, "job", DAY, False).run(kv.lock("job"), runs.append)
+        assert not runs
 
     run(script)
 
