@@ -25,7 +25,7 @@ def check_runs(simulations, seeds):
 def test_one_damaged_paxos_replica_gives_no_wrong_answer_and_ends_no_node(feature):
     check_runs(
         run.Simulations("paxos", 3, 40, DAMAGE, moves=feature == "moves", transactions=feature == "transactions"),
-        range(4),
+        range(6),
     )
 
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -339,6 +340,8 @@ def test_a_shard_without_a_quorum_silences_only_its_own_keys(fault):
         gone, *reachable = [key for key in KEYS if key not in lost]
         assert lost
         with fault(stage, 1, 2):
+            for server in stage.cluster.servers[:2] if fault is hung else ():
+                server.node.driver.engine.records.order = None  # With its listings, a node would scan without its disk.
             following = asyncio.create_task(follow(early, state, 8))
             await asyncio.sleep(2)
             await kv.delete(gone)
@@ -476,14 +479,15 @@ def test_a_watch_stays_while_its_node_gains_shards_but_not_for_one_that_comes_an
                 yield WatchBatch([], unread=bytes([unread]))
                 yield WatchBatch([], begins_scan=True, ends_scan=True, unread=bytes([unread]))
 
-        async def call(link, poll):
+        async def call(link, *request, **options):
             await asyncio.sleep(0.9)
             links.append(link)
             return next(replies)
 
         async with kv.watch(prefix="p/") as watch:
             polls, replies, links = Polls(kv._router, watch._reader._topic), batches(), []
-        polls._call = call
+        for link in kv._router.links:
+            link.call = partial(call, link)
         for _ in range(13):
             await polls.next_batch(waits=True)
         assert links.count(links[0]) == 8 + 4, "until the last scan with progress, and for four seconds more"
