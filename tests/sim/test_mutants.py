@@ -112,7 +112,7 @@ def test_the_simulator_catches_each_transaction_mutant(mode: str, mutant: Mutant
         (JOURNALS_REFUSED_ACCEPTS, False, "(D3)"),
         (JOURNALS_REFUSED_PREPARES, False, "(D3)"),
         (FORWARDS_RAISED_BALLOT, False, "(P7)"),
-        (SAVES_UNCOMMITTED_PURGE, True, "would lose its vote"),
+        (SAVES_UNCOMMITTED_PURGE, True, " its vote"),  # A replay would lose or skip it.
     ],
     ids=["refused Accept", "refused Prepare", "raised ballot", "uncommitted purge"],
 )
