@@ -342,7 +342,7 @@ async def misdirect_each_write_of_the_metadata_onto_the_index(store):
     """All rows are intact, but the node would forget a peer. Its earlier seal must not survive in a free page."""
     await store.fill({b"long": None})
     storage, images = await store.kit.open(), []
-    for number in range(8):
+    for number in range(10, 34):  # The checksums are random, and only a change of their size would move the seal.
         await storage.remember_peer(3, f"uuid {number}")
         await storage.queue.submit(storage._maintenance.checkpoint_wal)
         images.append(store.path.read_bytes())
