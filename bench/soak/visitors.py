@@ -54,8 +54,9 @@ class Visitors:
         async with await self._cluster.connect() as kv:
             watch = kv.watch(prefix=self._new_name())
             await watch.first_state(_TIMEOUT_S)
-            await kv.lock(self._new_name(), ttl=self._ttl, timeout=_TIMEOUT_S).acquire()
-            await kv.lease(ttl=self._ttl).put(self._new_name(), "alive")
+            lock, lease = kv.lock(self._new_name(), ttl=self._ttl, timeout=_TIMEOUT_S), kv.lease(ttl=self._ttl)
+            await lock.acquire()
+            await lease.put(self._new_name(), "alive")
 
     async def _visit_redis(self) -> None:
         async with self._redis() as streams:

@@ -140,7 +140,7 @@ class Lockers:
                 turn.link.resume()
             grant, held_at = (lock.slot, lock.token), self._held_at.pop(lock)
             self._history.add_hold(kind, client, grant, asked_at, acquired_at, held_at, self._now(), not lock.held)
-        await lock.release()
+            await lock.release()
         return None
 
     def _observe_holders(self) -> None:
