@@ -71,4 +71,5 @@ async def test_the_script_of_a_user_who_may_only_read_a_key_marks_no_lock(connec
     reader = await connect("reader")
     with mock.patch.object(layer, "Transaction", wraps=layer.Transaction) as built:
         await reader(*[["EVAL", "return 1", 1, "k1"], "GET k2"] * 10)
-    assert [call.kwargs["writes"] for call in built.call_args_list if call.kwargs["checks"]] == [[]]
+    # On a busy machine, the commands can form several batches.
+    assert {len(call.kwargs["writes"]) for call in built.call_args_list if call.kwargs["checks"]} == {0}
