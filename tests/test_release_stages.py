@@ -74,4 +74,5 @@ def test_publishing_figures_repeats_only_the_stages_that_check_them(monkeypatch)
     published = ["README.md", "docs/benchmarks.md", "docs/guarantees.md", "comparison/results/results.json"]
     stages = release_stages.list_stages([*published, *map(str, Path("tests").rglob("*.py"))])
     repeated = {stage.name.removeprefix("test-long-") for stage in stages if set(published) & set(stage.files)}
-    assert repeated == {"test", "test-docs", "docs", "comparison", "tree"}
+    # tests/compat names the pages of the previous release, which cannot be told from the present ones.
+    assert repeated == {"test", "test-docs", "docs", "comparison", "tree", "compat"}
