@@ -783,6 +783,7 @@ async def test_a_peer_is_suspected_after_consecutive_silent_checks(node: Node, t
     assert (link.state, reachable) == ("up", {2})
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize(("hears_us", "checks"), [(None, 15), (False, 4), (True, None)])
 async def test_a_link_reconnects_after_silence_in_either_direction(
     node: Node, hears_us: bool | None, checks: int | None

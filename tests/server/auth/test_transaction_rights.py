@@ -51,6 +51,7 @@ def test_every_action_needs_its_rights(connect):
             assert status < op.ERROR_STATUS_MIN if label in allowed else status == refused, (name, label)
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize(("user", "is_marked"), [("reader", False), ("both", True)])
 def test_only_the_hold_of_a_writer_makes_other_readers_wait(connect, user, is_marked):
     with mock.patch.object(program, "build", wraps=program.build) as build:

@@ -784,6 +784,7 @@ MUTANTS = {
 }
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_a_mutant_is_caught(mutant):
     with planted(mutant), pytest.raises(AssertionError):
