@@ -46,8 +46,6 @@ class Load:
     """Only for the driver workers."""
     # Other systems may ignore these.
     route: str = ""
-    linger: bool = True
-    """Has no effect. It is a key of the JSON output and of saved results."""
     retry_writes: bool = True
     seed: int = 0
     processes: int = 1

@@ -6,6 +6,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from paxoskv.tools.compare.load import Load
 
 FORMAT: Final = 1
@@ -75,8 +77,8 @@ class Results:
 
     @property
     def workload(self) -> Load:
-        """The workload of the scenarios that do not define their own."""
-        return Load(**self.about["options"].get("workload", {"fill": True}))
+        """The workload of the scenarios that do not define their own, without options that this release lacks."""
+        return msgspec.convert(self.about["options"].get("workload", {"fill": True}), Load)
 
     def select(self, scenario: str, system: str | None = None, **point: Any) -> Iterator[dict[str, Any]]:
         """Yield the scenario's records whose point has these values."""

@@ -13,8 +13,9 @@ from click.testing import CliRunner
 from paxoskv.cli import main
 from paxoskv.server import config
 from paxoskv.tools.compare import interference, machine, runner
-from paxoskv.tools.compare.load import LoadFailed
+from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.modes import Mode
+from paxoskv.tools.compare.results import Results
 from paxoskv.tools.local.launcher import free_base_port
 
 MACHINE = {"processors": 2, "model": "a processor", "fdatasync_ms": 0.1, "python": "3", "other_cpu_share": 0.0}
@@ -192,3 +193,8 @@ def test_too_few_free_ports_are_an_error_that_names_the_option(compare):
         for port in range(base + 1, base + 46):
             stack.enter_context(socket.create_server(("127.0.0.1", port)))
         assert "another --base-port" in compare(f"--scenario hot-key --repeat 1 --base-port {base}", 3).stderr
+
+
+def test_a_saved_workload_is_read_without_the_options_that_are_gone():
+    saved = Results({"options": {"workload": {"keys": 777, "read_ratio": 1, "linger": True}}})
+    assert saved.workload == Load(keys=777, read_ratio=1.0)
