@@ -228,16 +228,13 @@ def _etcd_routing(results: Results) -> str:
 
 
 def _regions(results: Results) -> str:
-    own = zip(published.FAR_LEADER, published.REGIONS, strict=False)
-    pairs = [*zip(published.REGIONS, published.REGIONS, strict=True), *own]
-    rows = []
-    for row, paxos_row in pairs:
-        rivals = [row.figure.series(results, each) for each in (row.raft, row.etcd)]
-        line = Line.of(row.figure, paxos_row.figure.series(results, paxos_row.paxos), rivals)
-        medians = [*_medians(results, paxos_row, [paxos_row.paxos]), *_medians(results, row, (row.raft, row.etcd))]
-        rows.append([row.figure.title, *medians, *_advantages(line)])
+    wanted, rows = (*published.REGIONS, *published.FAR_LEADER), []
+    for row in wanted:
+        source = row.paxos_row or row
+        medians = [*_medians(results, source, [source.paxos]), *_medians(results, row, (row.raft, row.etcd))]
+        rows.append([row.figure.title, *medians, *_advantages(row.line(results))])
     head = ["", "Paxos mode", "Raft mode", "etcd", "Advantage over Raft mode", "Over etcd"]
-    return _captioned(results, report.table(head, rows), _rounds(results, [row for row, _ in pairs]))
+    return _captioned(results, report.table(head, rows), _rounds(results, wanted))
 
 
 def _advantages(line: Line | None) -> list[str]:

@@ -8,6 +8,7 @@ from comparison.scenarios.host_faults import Fault
 from comparison.systems import ETCD_BY_TIMEOUT, RAFT_BY_TIMEOUT
 from paxoskv.tools.compare.report import conclusion
 from paxoskv.tools.compare.report.conclusion import Figure, Line
+from paxoskv.tools.compare.report.verdict import Comparison
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Part
 from paxoskv.tools.compare.scenarios import workers
@@ -19,7 +20,7 @@ OTHER_ROUNDS: Final = 3
 # Rates that are bound by the CPU vary the most.
 THROUGHPUT_ROUNDS: Final = 8
 ROUNDS_MAX: Final = 25
-"""A row of the conclusion gets further rounds while it is undecided, up to this number."""
+"""Further rounds end at this number."""
 
 PAXOS: Final = "leaderless-compiled"
 SPREAD: Final = "leaderless-spread-compiled"
@@ -47,6 +48,8 @@ class Row(NamedTuple):
     """Further systems, which get a cell but no comparison."""
     client: str = ""
     """How paxoskv is called, for the README."""
+    paxos_row: Row | None = None
+    """The row that has Paxos mode's figure, if this one measures only its rivals."""
 
     @property
     def systems(self) -> tuple[str, ...]:
@@ -59,8 +62,14 @@ class Row(NamedTuple):
 
     def line(self, results: Results) -> Line | None:
         """Compare Paxos mode with Raft mode and etcd."""
-        paxos, *rivals = (self.figure.series(results, each) for each in (self.paxos, self.raft, self.etcd))
-        return Line.of(self.figure, paxos, rivals)
+        source = self.paxos_row or self
+        rivals = [self.figure.series(results, each) for each in (self.raft, self.etcd)]
+        return Line.of(self.figure, source.figure.series(results, source.paxos), rivals)
+
+    def comparisons(self, results: Results) -> list[Comparison]:
+        """Return the comparisons of `line` that were measured."""
+        line = self.line(results)
+        return [each for each in line.against if each] if line else []
 
     def part(self, systems: tuple[str, ...], rounds: int) -> Part:
         """Return the samples to take."""
@@ -139,10 +148,11 @@ FAR_LEADER: Final = tuple(
         Figure(f"{name}, own key, leader in Asia, ms", "wide-area", {"kind": "own", "best": False}, f"p50_ms_{node}"),
         paxos=(),
         etcd=(ETCD,),
+        paxos_row=_region(name, node, "own"),
     )
     for node, name in _REGION_NAMES.items()
 )
-"""Paxos mode has no leader, so these are compared with its figures in the first three of `REGIONS`."""
+"""Paxos mode has no leader, so these are compared with its figures in `REGIONS`."""
 
 MATRIX: Final = {
     fault: (PAXOS, *([] if fault is host_faults.ONE_KEY else [GATEWAY]), FAST_RAFT, RAFT, FAST_ETCD)
@@ -163,6 +173,12 @@ SWEEP: Final = {
     "etcd": {ms: system.name for ms, system in ETCD_BY_TIMEOUT.items()},
 }
 
+_SHARDED: Final = Row(
+    Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, "estimated_ops_per_s"),
+    paxos=(PAXOS, SPREAD),
+    raft=(),
+    etcd=(),
+)
 SCALE_OUT: Final = (
     Row(
         Figure("3 nodes", "more-nodes", {"nodes": 3}, "estimated_ops_per_s"),
@@ -170,17 +186,13 @@ SCALE_OUT: Final = (
         raft=RAFT_ROUTINGS,
         etcd=(),
     ),
-    Row(
-        Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, "estimated_ops_per_s"),
-        paxos=(PAXOS, SPREAD),
-        raft=(),
-        etcd=(),
-    ),
+    _SHARDED,
     Row(
         Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, "separate_ops_per_s"),
         paxos=(),
         raft=RAFT_ROUTINGS,
         etcd=(),
+        paxos_row=_SHARDED,
     ),
 )
 _OTHERS: Final = ("zookeeper", "gryadka", "pysyncobj", "redis")
@@ -232,13 +244,17 @@ def parts_of(scenarios: Sequence[str]) -> Sequence[Part]:
 
 
 def further_round(results: Results) -> list[Part]:
-    """Return one more round for each row of the conclusion that has an undecided comparison."""
+    """Return one more round for each row with too few undisturbed ones, and each undecided row of the conclusion."""
+    rows = [row for row in ROWS if any(each.is_disturbed for each in row.comparisons(results))]
+    rows += [row for row in CONCLUSION if any(each.outcome == "undecided" for each in row.comparisons(results))]
+    rows += [row.paxos_row for row in rows if row.paxos_row]
+    wanted = [row.part((*row.paxos, *row.raft, *row.etcd), row.rounds) for row in rows]
+    if any(each.is_disturbed for row in WORKERS_OVERVIEW for each in row.comparisons(results)):
+        wanted.append(WORKERS_PART)
     parts = []
-    for row in CONCLUSION:
-        line = row.line(results)
-        if line and any(each and each.outcome == "undecided" for each in line.against):
-            # A round that is done has taken all its samples, so the next one must have a new number.
-            rounds = 1 + max(each["repeat"] for each in results.done if each["scenario"] == row.figure.scenario)
-            if rounds < ROUNDS_MAX:
-                parts.append(row.part((*row.paxos, *row.raft, *row.etcd), rounds + 1)._replace(first_round=rounds))
+    for part in wanted:
+        # A round that is done has taken all its samples, so the next one must have a new number.
+        rounds = 1 + max(each["repeat"] for each in results.done if each["scenario"] == part.scenario)
+        if rounds < ROUNDS_MAX:
+            parts.append(part._replace(rounds=rounds + 1, first_round=rounds))
     return parts

@@ -56,11 +56,11 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
                 break
 
     run_parts(plan.parts)
-    # The published run continues until its headline is decided.
+    # The published run continues until its headline is decided, and replaces the rounds that a disturbance has cost.
     while plan.parts and results.complete and (parts := published.further_round(results)):
         if not runner.schedule(dataclasses.replace(plan, parts=parts), results):
             break
-        show("another round for the headline figures that are undecided")
+        show("another round for the figures that are undecided or disturbed")
         run_parts(parts)
     return results
 

@@ -17,7 +17,7 @@ from comparison.scenarios import host_faults
 from comparison.scenarios.hung_disk import LONG_PAUSE
 from comparison.scenarios.large_values import LargeValues
 from comparison.systems import ALL
-from paxoskv.tools.compare import drift, interference, machine
+from paxoskv.tools.compare import drift, interference, machine, runner
 from paxoskv.tools.compare.load import LoadFailed
 from paxoskv.tools.compare.report import conclusion
 from paxoskv.tools.compare.results import Results
@@ -236,6 +236,23 @@ def test_an_undecided_headline_figure_gets_further_rounds_even_after_one_fails(r
     assert (code, results.values("hot-key", published.PAXOS, "ops_per_s")) == (0, [50] * 4 + [900] + [50] * 3)
     assert max(each["repeat"] for each in results.select("large-values")) == published.ROUNDS - 1
     assert "| 0.25, loses | 0.62, loses |" in (tmp_path / "README.md").read_text(), "another --out has its own report"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "rows"),
+    [((), published.ROWS), (("--scenario", "workers"), published.WORKERS_OVERVIEW)],
+    ids=["main", "workers"],
+)
+def test_a_disturbed_round_is_replaced_where_it_would_cost_a_verdict(run, monkeypatch, arguments, rows):
+    run_trial = runner._run_trial
+
+    def disturb_second_round(plan, results, step, *rest):
+        run_trial(plan, results, step, *rest)
+        results.done[-1]["other_cpu_share"] = 0.7 * (step.repeat == 1)
+
+    monkeypatch.setattr(runner, "_run_trial", disturb_second_round)
+    results = run([50] * published.ROUNDS, *arguments)[1]
+    assert min(each.undisturbed_rounds for row in rows for each in row.comparisons(results)) == 3
 
 
 def test_a_figure_that_stays_undecided_ends_the_run_at_the_limit(run, monkeypatch):

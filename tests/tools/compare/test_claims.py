@@ -169,6 +169,12 @@ def test_enough_undisturbed_rounds_decide_alone(compare, lab):
     assert [(each["paxos"], each["advantage"]["low"]) for each in found["conclusion"]] == [(1200, 1.2)]
 
 
+def test_the_notes_on_scale_out_use_the_rounds_of_the_conclusion(compare, lab):
+    lab.adjust = lambda system, repeat: {"share": 0.7, "rate": 100} if system == "leaderless" and repeat < 4 else {}
+    text = " ".join(compare("--scenario more-nodes --repeat 7").stdout.split())
+    assert re.search(r"separate clusters \(Raft mode\), [^:]*: 1\.2\.", text)
+
+
 def test_a_disturbed_trial_of_a_third_system_does_not_cost_the_verdict(compare, lab):
     lab.adjust = lambda system, _: {"share": 0.7} if system == "leaderless-spread" else {}
     assert outcomes(json.loads(compare("--scenario throughput --json").stdout)) == {("wins", 3)}

@@ -28,9 +28,9 @@ ADVANTAGE: Final = (
     "favours Paxos mode."
 )
 DISTURBED: Final = (
-    "A round is left out if either system's trial was disturbed: by other programs, by a change in the machine's "
-    f"speed, or by ending early. If that leaves fewer than {ROUNDS_MIN}, the figures are those of all rounds, and are "
-    "marked as disturbed."
+    "A comparison leaves out a round if either system's trial was disturbed: by other programs, by a change in the "
+    f"machine's speed, or by ending early. If that leaves fewer than {ROUNDS_MIN}, the figures are those of all "
+    "rounds, and the verdict is marked as disturbed."
 )
 RULE: Final = (
     f"{ADVANTAGE} It is the median over the rounds, with a {_CONFIDENCE:.0%} confidence interval (sign test) in "

@@ -15,6 +15,7 @@ from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
+from paxoskv.tools.compare.series import Series
 from paxoskv.tools.compare.system import Layout, Shard
 from paxoskv.tools.compare.tables import Cell, Column, Table
 
@@ -131,23 +132,23 @@ class MoreNodes(Scenario):
         if results.workload.rate:
             return ["The load has a fixed rate, so these figures do not show capacity."]
 
-        def by_round(system: str, nodes: int, figure: str = figure) -> dict[int, float]:
-            records = results.select(self.name, system, nodes=nodes)
-            return {each["repeat"]: each["data"][figure] for each in records if each["data"].get(figure)}
+        def series(system: str, nodes: int, figure: str = figure) -> Series:
+            return Series.of(results, self.name, system, figure, nodes=nodes)
 
-        def ratio(top: dict[int, float], bottom: dict[int, float]) -> Cell | None:
-            return Cell.of([value / bottom[repeat] for repeat, value in top.items() if repeat in bottom])
+        def ratio(top: Series, bottom: Series) -> Cell | None:
+            pairs = zip(top.values(bottom), bottom.values(top), strict=True)
+            return Cell.of([first / second for first, second in pairs if first and second])
 
         sizes = results.points(self.name, "nodes")
         smallest, largest = sizes[0], sizes[-1]
         notes = []
-        gains = {each: ratio(by_round(each, largest), by_round(each, smallest)) for each in results.systems(self.name)}
+        gains = {each: ratio(series(each, largest), series(each, smallest)) for each in results.systems(self.name)}
         if smallest < largest and any(gains.values()):
             listed = "; ".join(f"{results.title(system)} {gain}" for system, gain in gains.items() if gain)
             notes.append(f"{kind} capacity of {largest} nodes over {smallest}: {listed}.")
 
         def best(systems: list[str], nodes: int) -> str:
-            return max(systems, key=lambda each: statistics.median(by_round(each, nodes).values() or [0]))
+            return max(systems, key=lambda each: statistics.median(series(each, nodes).values() or [0]))
 
         separate = self._having(results, _SEPARATE)
         if not separate or (clusters := separate[0]["separate_clusters"]) * _SHARD_NODES != largest:
@@ -158,7 +159,7 @@ class MoreNodes(Scenario):
         )
         for paxos_variants, raft_variants in _modes_by_build(results):
             paxos, raft = best(paxos_variants, largest), best(raft_variants, _SHARD_NODES)
-            if found := ratio(by_round(paxos, largest), by_round(raft, _SHARD_NODES, _SEPARATE)):
+            if found := ratio(series(paxos, largest), series(raft, _SHARD_NODES, _SEPARATE)):
                 has_choice = any(len(set(each) & gains.keys()) > 1 for each in (paxos_variants, raft_variants))
                 routing = "each with its best routing in this run" if has_choice else "with one routing each"
                 notes.append(
