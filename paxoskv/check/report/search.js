@@ -6,6 +6,8 @@ const KIND_ALIASES = { get: "read", put: "write" };
 
 const shownTexts = new WeakMap();
 const rowsByStart = new WeakMap();
+// Whether the report has only a part of some value that was searched.
+let hasSearchedPartOfValue = false;
 
 // `matches` are rows of the chosen key, and `position` is the index of the pinned one, or -1.
 let search = { tests: [], matches: [], position: -1 };
@@ -25,6 +27,7 @@ function compileTerm(term) {
       texts = columns.texts;
       // Null also fills the fields that an operation does not have.
       if (!shownTexts.has(texts)) shownTexts.set(texts, texts.map((text) => (text === null ? "" : quoted(text).toLowerCase())));
+      hasSearchedPartOfValue ||= texts.some(isPartial);
       values = shownTexts.get(texts).map((shown) => term.matchesValue(shown));
     }
     return (row) =>
@@ -69,8 +72,9 @@ function showMatches() {
 }
 
 function describeNoMatch() {
-  if (report.operations_shown === report.operations) return "No operation matches.";
-  return `No match among the ${count(report.operations_shown)} of ${plural(report.operations, "operation")} in this report.`;
+  const remark = hasSearchedPartOfValue ? " Long values were searched only in part." : "";
+  if (report.operations_shown === report.operations) return remark ? `No match.${remark}` : "No operation matches.";
+  return `No match among the ${count(report.operations_shown)} of ${plural(report.operations, "operation")} in this report.${remark}`;
 }
 
 // The index of the next key with a match, or -1. The chosen key comes last. Keys are visited in the order of their

@@ -33,13 +33,15 @@ function quoted(text, charactersMax = Infinity) {
   if (typeof text === "string") return `"${printable(shortened(text, charactersMax))}"`;
   if (!Array.isArray(text)) return String(text);
   if (text[0] === "int") return shortened(text[1], charactersMax);
-  if (text[0] === "hex") {
-    const more = text[1].length < 2 * text[2];
-    return `0x${shortened(text[1], charactersMax)}${more ? "…" : ""}`;
-  }
+  if (text[0] === "hex") return `0x${shortened(text[1], charactersMax)}${isPartial(text) ? "…" : ""}`;
   const half = charactersMax >> 1;
   const [head, tail] = charactersMax === Infinity ? [text[1], text[2]] : [text[1].slice(0, half), text[2].slice(-half)];
   return `"${printable(head)}…${printable(tail)}"`;
+}
+
+// Whether the report leaves out some of a value's bytes.
+function isPartial(text) {
+  return Array.isArray(text) && (text[0] === "cut" || (text[0] === "hex" && text[1].length < 2 * text[2]));
 }
 
 // What is known of a value's size where not all of it is shown.

@@ -172,6 +172,12 @@ def test_a_shortened_report_does_not_claim_that_the_history_has_no_match(page: P
     assert text(page, "matches") == "No match among the 1 of 3 operations in this report."
 
 
+@pytest.mark.parametrize("padding", [b"x", b"\xff"], ids=["text", "binary"])
+def test_a_search_says_that_it_saw_only_part_of_a_long_value(page: Page, show: Show, padding: bytes) -> None:
+    show(History([Operation(1, 1, "put", b"k", 0, 1, "ok", b"needle".center(200_000, padding))]))
+    assert type_query(page, "needle") == "No match. Long values were searched only in part."
+
+
 def test_values_and_queries_stay_text(page: Page, show: Show) -> None:
     values = (MARKUP.encode(), *HOSTILE)
     show(History(Operation(at, MARKUP, "put", b"k", at, at + 0.5, "ok", value) for at, value in enumerate(values)))
