@@ -232,12 +232,22 @@ class Reel {
     this.frames[number] = frame;
     for (const message of frame.messages) {
       if (message.kind === "Vote" && message.granted && !message.trial) this.votes.add(`${source} ${target} ${message.term}`);
+      if (message.kind === "Append") this.addTermStarts(message);
     }
     const arrivals = ends.frames.get(number) ?? [];
     // A frame that the network doubled arrives twice: two flights, one start.
     for (const end of arrivals.length ? arrivals : [Infinity]) {
       const dropped = end !== Infinity && this.events[end][0] === "drop";
       frame.flights.push(this.flights.add(index, end, { frame, dropped, reason: dropped ? this.events[end][2] : "" }));
+    }
+  }
+
+  // A leader that crashes in its first turn leaves no state in the trace, so only its messages show where its term began.
+  addTermStarts({ previous, entries }) {
+    let before = Number(previous.split("/")[1]);
+    for (const { index, term } of entries) {
+      if (term > before) this.termStarts.set(term, { index, before });
+      before = term;
     }
   }
 

@@ -196,6 +196,21 @@ def test_a_deposed_leader_keeps_its_own_entry_until_the_new_one_is_on_disk(watch
     assert changes == [(1, False), (1, True), (2, False), (2, True)]
 
 
+def test_the_start_of_a_term_is_known_although_its_leader_left_no_state(page: Page, show: Show) -> None:
+    """That is the trace of a leader that crashes right after it has sent its first entry."""
+    show(make_reel(trace_of("takeover", "raft")))
+    terms = page.run("""(() => {
+      const reel = film.reels[0];
+      const { last } = reel.roles.get(3).values.at(-1);
+      const events = reel.events.map((each) => (each[0] === "node" && each[1] === 2 ? ["lost"] : each));
+      const partial = new Reel({ ...reel, events }, 0);
+      const log = { lastTerm: 2 };
+      return [reel, partial].map((each) => Array.from({ length: last }, (_, at) => each.entryTerm(log, at + 1)));
+    })()""")
+    assert set(terms[0]) == {1, 2}
+    assert terms[1] == terms[0]
+
+
 def test_only_a_real_vote_is_said_to_be_stored(watch: Watch) -> None:
     steps = watch("takeover", "raft")
     [note] = {step["note"] for step in steps if re.search(r"pre-vote|would", step["text"]) and step["event"] != "drop"}
