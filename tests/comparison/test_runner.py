@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from comparison import saved_run
 from comparison.__main__ import main, new_defaults
 from comparison.systems import ALL as SYSTEMS
-from paxoskv.tools.compare import machine, runner
+from paxoskv.tools.compare import interference, machine, runner
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.report import content
@@ -103,10 +103,17 @@ def test_systems_rotate_and_every_scenario_runs_before_any_repeats(tmp_path):
 )
 def test_a_trial_is_repeated_if_the_machine_changed_its_speed(run, monkeypatch, times, trials, words):
     monkeypatch.setattr(machine, "fixed_work_ms", iter(times).__next__)
+    monkeypatch.setattr(interference, "share_since", lambda *_: 0.0)
     scenario = Probe()
     found = run(scenario)
     assert (len(scenario.pids), len(found.records), len(found.done), found.complete) == (trials, 2, 2, True)
     assert content.describe_drift(found).strip().endswith(words)
+
+
+def test_a_round_that_other_programs_disturbed_throughout_is_not_repeated(run, monkeypatch):
+    monkeypatch.setattr(machine, "fixed_work_ms", iter([4, 4, 4, 8]).__next__)
+    monkeypatch.setattr(interference, "share_since", lambda *_: 0.7)
+    assert [each["attempt"] for each in run(Probe()).done] == [1, 1]
 
 
 def test_a_base_port_reaches_the_clusters_of_the_command(tmp_path, monkeypatch):

@@ -16,11 +16,6 @@ ATTEMPTS_MAX: Final = 3
 CHANGE_MAX: Final = 1.25
 
 
-def disturbed_systems(results: Results, scenario: str, repeat: int) -> set[str]:
-    """Return the systems whose trial of this round ran at another speed than most of the round."""
-    return {each["system"] for each in _disturbed(_rounds(results.done).get((scenario, repeat), []))}
-
-
 def disturbed_trials(trials: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the finished trials that ran at another speed than most of their round."""
     return [trial for each in _rounds(trials).values() for trial in _disturbed(each)]

@@ -76,7 +76,8 @@ class Load:
             "without preloading, so reads may find no key": not self.fill,
             f"from {self.processes} processes instead of one": self.processes > 1,
         }
-        return ", ".join([f"{mix} on {keys} with {self.value_size:,}-byte values", *filter(changes.get, changes)])
+        values = "" if self.op == "incr" else f" with {self.value_size:,}-byte values"
+        return ", ".join([f"{mix} on {keys}{values}", *filter(changes.get, changes)])
 
     def options(self) -> list[str]:
         """Return the options that all load processes share."""

@@ -150,7 +150,8 @@ def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callabl
                     break
                 for attempt, step in _attempts(plan, results, list(round_steps)):
                     if attempt > 1:
-                        show(f"{positions[step]} repeating {step}, because the machine's speed changed")
+                        title = name_trial(step.scenario.name, step.system.title, step.repeat)
+                        show(f"{positions[step]} repeating {title}, because the machine's speed changed")
                         results.skipped.append(str(step))
                     results.discard(step.scenario.name, step.system.name, step.repeat)
                     save()
@@ -165,12 +166,16 @@ def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callabl
 def _attempts(plan: Plan, results: Results, steps: list[ScheduledTrial]) -> Iterator[tuple[int, ScheduledTrial]]:
     """Yield the trials of one round, and then again those during which the machine had another speed.
 
-    If that does not help, the speed has changed for good, so the last attempt repeats the whole round.
+    If that does not help, the speed has changed for good, so the last attempt repeats the whole round. A round
+    that other programs have disturbed throughout is not repeated, because its repeats would not count either.
     """
-    pending = steps
+    pending, this_round = steps, (steps[0].scenario.name, steps[0].repeat)
     for attempt in range(1, 1 + (1 if plan.pace.quick else steps[0].scenario.attempts_max)):
         yield from ((attempt, step) for step in pending)
-        disturbed = drift.disturbed_systems(results, steps[0].scenario.name, steps[0].repeat)
+        trials = [each for each in results.done if (each["scenario"], each["repeat"]) == this_round]
+        if all(interference.is_busy(each.get("other_cpu_share")) for each in trials):
+            return
+        disturbed = {each["system"] for each in drift.disturbed_trials(trials)}
         pending = [step for step in steps if step.system.name in disturbed]
         if pending and attempt == drift.ATTEMPTS_MAX - 1:
             pending = steps

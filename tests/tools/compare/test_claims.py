@@ -111,7 +111,7 @@ def test_the_workload_is_described_only_for_the_scenarios_that_measured_it(repor
     lab.adjust = lambda *_: {"fails_on": "rmw"}
     found, texts = reports(arguments, 1)
     assert found["workload_scenarios"] == ["clients"]
-    assert all("In the scenario clients, the workload is 100% incr on 777 keys" in each for each in texts)
+    assert all("In the scenario clients, the workload is 100% incr on 777 keys (uniform)." in each for each in texts)
 
     lab.adjust = lambda *_: {"fails_on": "incr"}  # Only the first sample of hot-key succeeds.
     found, texts = reports(arguments, 1)
@@ -136,6 +136,7 @@ def test_the_conclusion_has_the_latency_at_the_given_rate(reports, scenario, sou
     ]
     assert "p99 latency in ms" in {each["figure"] for each in found["verdict"]}
     assert all(f"wins {title}: p99, ms 10 12 1.20" in each for each in texts)
+    assert "fixed rate" in " ".join(found["notes"][scenario])
 
 
 def test_a_fixed_rate_gives_no_verdict_on_capacity(compare):

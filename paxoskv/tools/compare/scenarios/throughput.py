@@ -55,9 +55,10 @@ class PublicClient(Scenario):
         ]
 
     def notes(self, results: Results) -> list[str]:
+        notes = ["With a fixed rate, each call instead starts when it is due."] if results.workload.rate else []
         if any(results.select(self.name, connections="own")):
-            return ["Under 'own connections', each task has its own client object."]
-        return []
+            notes.append("Under 'own connections', each task has its own client object.")
+        return notes
 
 
 class ServerCapacity(Scenario):
@@ -86,6 +87,9 @@ class ServerCapacity(Scenario):
             Table("p99 latency in ms", columns("p99_ms"), None, "lower" if results.workload.rate else None),
             Table("CPU microseconds per operation, over all nodes", columns("server_cpu_us")),
         ]
+
+    def notes(self, results: Results) -> list[str]:
+        return ["This load has a fixed rate, so it shows latency and not capacity."] if results.workload.rate else []
 
 
 def _sweep(load: Load, other_counts: tuple[int, ...], is_quick: bool) -> list[Load]:
