@@ -88,6 +88,8 @@ class Soak:
                     pacer.record_violation("long-lived watch", error)
 
             await workload.fill()
+            if settings.seconds > settings.warm_up_s:  # Otherwise, growth is not judged.
+                await workload.delete_in_every_slot()
             watches = [background.create_task(follow(mirror)) for mirror in workload.mirrors]
             self._began = time.monotonic()
             asyncio.get_running_loop().call_later(settings.seconds, self._stop.set)

@@ -4,13 +4,14 @@ import asyncio
 import functools
 import itertools
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 import paxoskv
 from bench.soak.checks import Holders, Increments, Mirror, Violation
 from bench.soak.cluster import PREFIX
 from bench.soak.pacing import Activity
+from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.tools.load.transfers import AMOUNT_MAX, transfer
 
 RECORDS: Final = 6000
@@ -75,9 +76,19 @@ class Workload:
         """Write all the records, so that the live data does not grow afterwards."""
         records = {f"{PREFIX}records/{number}": self._rng.randbytes(_VALUE_BYTES) for number in range(RECORDS)}
         records |= {account.decode(): b"0" for bank in _BANKS for account in bank}
-        for result in await self._kv.put_many(records):
-            if isinstance(result, Exception):
-                raise result
+        _raise_errors(await self._kv.put_many(records))
+
+    async def delete_in_every_slot(self) -> None:
+        """Fill the replicas' tables of forgotten tombstones, which have an entry for each slot.
+
+        The load alone would take over an hour for that, and meanwhile the tables would look like a leak.
+        """
+        keys: dict[int, bytes] = {}
+        while len(keys) < SLOTS:
+            key = self._new_name("deleted").encode()
+            keys[key_slot(key)] = key
+        _raise_errors(await self._kv.put_many(dict.fromkeys(keys.values(), b"")))
+        _raise_errors(await self._kv.delete_many(keys.values()))
 
     def _new_name(self, folder: str) -> str:
         return f"{PREFIX}{folder}/{next(self._numbers):09}"
@@ -162,3 +173,9 @@ class Workload:
     async def _check_total(self, accounts: list[bytes]) -> None:
         if total := sum(int(entry.value or 0) for entry in await self._kv.snapshot(accounts)):
             raise Violation(f"the balances add up to {total}, not 0")
+
+
+def _raise_errors(results: Iterable[object]) -> None:
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
