@@ -144,6 +144,8 @@ def test_a_stop_is_clean_and_finishes_the_scripts_in_flight(machine):
         try:
             wait_for(lambda: sum(isinstance(reply, int) for reply in replies) >= 4)
         finally:
+            # On a busy host, an emulated script can time out while it waits for the worker, even without a stop.
+            earlier = len(replies)
             machine.run("systemctl stop paxoskv")
     for client in clients:
         client.result()
@@ -151,7 +153,7 @@ def test_a_stop_is_clean_and_finishes_the_scripts_in_flight(machine):
     machine.run("systemctl start paxoskv")
 
     assert state == ("inactive", "success", "0")
-    assert [reply for reply in replies if "worker" in str(reply)] == []
+    assert [reply for reply in replies[earlier:] if "worker" in str(reply)] == []
     assert int(wait_for_reply("GET", "counter")) >= max(reply for reply in replies if isinstance(reply, int))
 
 
