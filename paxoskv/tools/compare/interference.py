@@ -32,7 +32,8 @@ def other_cpu_s() -> float | None:
     """Return the CPU time so far of all processes but this one and its descendants, or None without /proc.
 
     A process counts with the children that it has reaped, so short-lived ones are included. Kernel threads are left
-    out, because they do the benchmark's disk and network work.
+    out, because they do the benchmark's disk and network work. Time that a hypervisor has stolen for other guests
+    counts too. It delays the wake-ups that latency depends on, and yet can leave the fixed work of `drift` unaffected.
     """
     parents, ticks = {}, {}
     for path in _PROC.glob("[0-9]*"):
@@ -47,7 +48,8 @@ def other_cpu_s() -> float | None:
     own = {os.getpid()}
     while children := {pid for pid, parent in parents.items() if parent in own} - own:
         own |= children
-    return sum(each for pid, each in ticks.items() if pid not in own) / os.sysconf("SC_CLK_TCK")
+    stolen = _core_ticks()[7]
+    return (stolen + sum(each for pid, each in ticks.items() if pid not in own)) / os.sysconf("SC_CLK_TCK")
 
 
 def share_since(before_s: float | None, elapsed_s: float) -> float | None:

@@ -22,7 +22,9 @@ def process(proc, pid, parent, own_s, reaped_s=0, flags=0):
     (proc / str(pid) / "stat").write_text(f"{pid} (a) b) S {parent} 0 0 0 0 {flags} 0 0 0 0 {times} 20 0")
 
 
-def test_only_other_programs_and_their_reaped_children_count(proc, monkeypatch):
+@pytest.mark.parametrize(("stolen_s", "share"), [(0, 0.25), (4, 0.45)])
+def test_only_other_programs_their_reaped_children_and_other_guests_count(proc, monkeypatch, stolen_s, share):
+    (proc / "stat").write_text(f"cpu 1 1 1 1 1 1 1 {SECOND} 0 0")
     monkeypatch.setattr(os, "cpu_count", lambda: 2)
     me = os.getpid()
     process(proc, me + 1, 0, 5)
@@ -32,7 +34,8 @@ def test_only_other_programs_and_their_reaped_children_count(proc, monkeypatch):
     process(proc, me + 2, me, 100)
     process(proc, me + 3, me + 2, 100)
     process(proc, me + 4, 0, 100, flags=0x00200000)
-    assert interference.share_since(before, 10.0) == 0.25
+    (proc / "stat").write_text(f"cpu 900 900 900 900 900 900 900 {(1 + stolen_s) * SECOND} 0 0")
+    assert interference.share_since(before, 10.0) == share
 
 
 @pytest.mark.parametrize(("busy", "idle", "warns"), [(60, 40, True), (5, 95, False)])
