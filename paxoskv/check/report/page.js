@@ -76,7 +76,7 @@ function filterKeys() {
   byId("keys").scrollTop = 0;
   const missing = report.keys_all - report.keys.length;
   byId("keys-note").textContent = [
-    wanted && !named.length && report.keys.length > 1 ? "No key has that name, so all are listed." : "",
+    wanted && !named.length && report.keys.length > 1 ? "The search matches no key name." : "",
     missing ? `The first ${count(report.keys.length)} of ${plural(report.keys_all, "key")} are listed.` : "",
   ].join(" ").trim();
   showKeys();
