@@ -271,6 +271,7 @@ compare: $(INSTALLED)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[compare]'
 	$(BIN)/python -m comparison $(if $(QUICK),--quick)
 	$(if $(QUICK),,$(BIN)/python -m comparison --scenario workers)
+	$(if $(QUICK),,$(BIN)/python -m comparison --scenario faults)
 
 can-compile:
 	@command -v $${CC:-cc} >/dev/null && $(COMPILED_PYTHON) -c 'import os, sysconfig; raise SystemExit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' \

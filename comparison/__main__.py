@@ -19,7 +19,6 @@ from paxoskv.tools.compare.scenario import PORT_SPAN, Pace
 
 HERE: Final = Path(__file__).parent
 RESULTS: Final = HERE / "results" / "results.json"
-WORKERS_RESULTS: Final = RESULTS.with_name("workers.json")
 _QUICK_SCENARIOS: Final = ("clients", "throughput", "failure", "hot-key")
 PARTIAL, NOTHING, INTERRUPTED = 1, 3, 130
 
@@ -50,9 +49,9 @@ class Names(click.ParamType[tuple[str, ...]]):
 @click.option(
     "--scenario",
     "scenarios",
-    type=Names(list(SCENARIOS)),
+    type=Names([*SCENARIOS, published.FAULTS]),
     metavar="NAME,...",
-    help=f"Run these scenarios: {', '.join(SCENARIOS)}.",
+    help=f"Run these scenarios: {', '.join(SCENARIOS)}. The name {published.FAULTS} stands for all of hosts-*.",
 )
 @click.option("--quick", is_flag=True, help="Run one short round of the main scenarios, in about eight minutes.")
 @click.option("--repeat", type=click.IntRange(1), metavar="N", help="Number of rounds.  [default: 3; 1 with --quick]")
@@ -74,7 +73,7 @@ class Names(click.ParamType[tuple[str, ...]]):
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
     help="File for the raw results. The report is written beside it.  [default: comparison/results/results.json; "
-    "workers.json there with --scenario workers]",
+    "faults.json or workers.json there for only those scenarios]",
 )
 @click.option(
     "--base-port",
@@ -103,14 +102,15 @@ def main(
 ) -> None:
     """Benchmark paxoskv against other systems on this machine, and write a report with plots.
 
-    Without --only, --scenario, --repeat and --quick, this is the published run, which repeats the README's figures
-    until they are decided. It needs root. With the default --out, it updates the tables and charts of README.md and
-    docs/benchmarks.md. So does --scenario workers alone, which is published from a run of its own.
+    Without --only, --scenario, --repeat and --quick, this is the main published run, which repeats the README's
+    figures until they are decided. It needs root. With the default --out, it updates README.md and
+    docs/benchmarks.md. So do --scenario faults and --scenario workers, which are published from runs of their own.
 
     \b
     Examples:
-        python -m comparison                                  # the published run, two to five hours
-        python -m comparison --scenario workers               # the published workers, about eight minutes
+        python -m comparison                                  # the main published run, half an hour to two hours
+        python -m comparison --scenario faults                # the published faults, one to two hours
+        python -m comparison --scenario workers               # the published workers, eight minutes or more
         python -m comparison --repeat 3                       # every scenario, several hours
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
@@ -119,8 +119,12 @@ def main(
     Ctrl-C stops the nodes and keeps the results so far. Exits with 1 if some trials failed or were skipped, 3 if
     nothing was measured, and 130 if interrupted.
     """
-    only_workers = scenarios == (published.WORKERS,)
-    out = out or (WORKERS_RESULTS if only_workers else RESULTS)
+    asked = ",".join(scenarios or ())
+    wanted_run = published.SEPARATE_RUNS.get(asked) if asked else published.MAIN_RUN
+    if scenarios and published.FAULTS in scenarios:
+        others = (name for name in scenarios if name != published.FAULTS)
+        scenarios = (*others, *published.SEPARATE_RUNS[published.FAULTS].scenarios)
+    out = out or _results_file(published.run_of(scenarios or ()))
     if render or predict:
         try:
             found = Results.load(out)
@@ -135,10 +139,10 @@ def main(
         raise click.UsageError("--again needs --resume and --scenario, and cannot be combined with --only")
     try:
         before = saved_defaults(out) if resume and out.exists() else new_defaults(quick)
-        if not (resume and out.exists()) and not (only or repeat or quick) and (only_workers or not scenarios):
-            before = _PUBLISHED_WORKERS if only_workers else _PUBLISHED
+        if wanted_run and not (resume and out.exists()) and not (only or repeat or quick):
+            before = published_defaults(wanted_run)
         names = scenarios or before.scenarios
-        parts = published.parts_of(before.scenarios)
+        parts = published.run_of(before.scenarios).parts
         is_published = before.is_published and not (only or repeat) and set(names) <= {each.scenario for each in parts}
         plan = Plan(
             [SYSTEMS[name] for name in only or before.systems],
@@ -178,16 +182,9 @@ class Defaults(NamedTuple):
     is_published: bool = False
 
 
-_PUBLISHED: Final = Defaults(
-    published.SYSTEMS, published.SCENARIOS, published.ROUNDS, Pace(published.SECONDS), is_published=True
-)
-_PUBLISHED_WORKERS: Final = Defaults(
-    published.WORKERS_PART.systems,
-    [published.WORKERS],
-    published.WORKERS_PART.rounds,
-    Pace(published.WORKERS_SECONDS),
-    is_published=True,
-)
+def published_defaults(run: published.Run) -> Defaults:
+    """Return the options of a new published run."""
+    return Defaults(run.systems, run.scenarios, run.rounds, Pace(run.seconds), is_published=True)
 
 
 def new_defaults(quick: bool) -> Defaults:
@@ -228,19 +225,31 @@ def _say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def load_published() -> tuple[Results, Results | None]:
-    """Return the results of the published run, and those of the workers if there are any. Raises ValueError."""
-    main_run = Results.load(RESULTS)
-    if not headline.is_publishable(main_run):
-        raise ValueError(f"{RESULTS} is not from the published run; restore it, and run with --render")
-    workers = Results.load(WORKERS_RESULTS) if WORKERS_RESULTS.exists() else None
-    return main_run, workers if workers and headline.is_publishable(workers) else None
+def _results_file(run: published.Run) -> Path:
+    return RESULTS if run is published.MAIN_RUN else RESULTS.with_name(f"{run.name}.json")
+
+
+def published_files() -> dict[Path, published.Run]:
+    """Return the published runs, by their files of results."""
+    return {_results_file(run).resolve(): run for run in (published.MAIN_RUN, *published.SEPARATE_RUNS.values())}
+
+
+def load_published() -> headline.Runs:
+    """Return the results of the published runs, of which only the main one must exist. Raises ValueError."""
+    found = {}
+    for path, run in published_files().items():
+        if run is published.MAIN_RUN or path.exists():
+            results = found[run.name] = Results.load(path)
+            is_other_run = published.run_of(results.about["options"]["scenarios"]) is not run
+            if is_other_run or not headline.is_publishable(results):
+                raise ValueError(f"{path} is not from its published run; restore it, and run with --render")
+    return headline.Runs(**found)
 
 
 def _write(found: Results, out: Path) -> None:
-    if out.resolve() in (RESULTS.resolve(), WORKERS_RESULTS.resolve()) and headline.is_publishable(found):
+    if out.resolve() in published_files() and headline.is_publishable(found):
         try:
-            headline.write(*load_published(), HERE.parent)
+            headline.write(load_published(), HERE.parent)
         except ValueError as error:
             raise click.ClickException(str(error)) from None
         click.echo(f"updated {headline.README}, {headline.BENCHMARKS} and the charts", err=True)

@@ -1,4 +1,4 @@
-"""The charts of the README and the benchmarks page, drawn from the published run's raw results."""
+"""The charts of the README and the benchmarks page, drawn from the raw results of the published faults."""
 
 import itertools
 import math

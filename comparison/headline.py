@@ -1,11 +1,11 @@
-"""Writes the published run's tables into the README and docs/benchmarks.md, between their markers, and its charts."""
+"""Writes the published tables into the README and docs/benchmarks.md, between their markers, and the charts."""
 
 import itertools
 import operator
 import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from comparison import charts, extrapolation, published, report
 from comparison.fault_figures import FaultFigures
@@ -19,7 +19,6 @@ from paxoskv.tools.compare.tables import Cell, count_of, format_number
 
 README: Final = "README.md"
 BENCHMARKS: Final = "docs/benchmarks.md"
-_RAW_RESULTS: Final = Path("../comparison/results/results.json")
 _WORKERS_FIGURES: Final = {
     "ops_per_s": "Calls per second",
     "p99_ms": "p99, ms",
@@ -30,14 +29,22 @@ _OUTCOME_WORDS: Final = {"wins": "ahead of", "ties": "level with", "loses": "beh
 _LEADER_ONLY: Final = "\N{DAGGER}"
 
 
+class Runs(NamedTuple):
+    """The results of the published runs. The pages have no figures for a run that is missing."""
+
+    main: Results
+    faults: Results | None = None
+    workers: Results | None = None
+
+
 def is_publishable(results: Results) -> bool:
     """Whether the results follow the published plan, and have the compiled build."""
     return bool(results.about["options"].get("published")) and PAXOS in results.about["systems"]
 
 
-def write(results: Results, workers: Results | None, repository: Path) -> None:
+def write(runs: Runs, repository: Path) -> None:
     """Replace the generated parts of both pages, and the charts. Raises ValueError if a marker is missing."""
-    for page, by_name in blocks(results, workers).items():
+    for page, by_name in blocks(runs).items():
         text = (repository / page).read_text(encoding="utf-8")
         for name, block in by_name.items():
             before, start, rest = text.partition(f"<!-- {name} -->\n")
@@ -46,19 +53,22 @@ def write(results: Results, workers: Results | None, repository: Path) -> None:
                 raise ValueError(f"{page} needs the lines <!-- {name} --> and <!-- /{name} -->")
             text = f"{before}{start}{block}\n{end}{after}"
         (repository / page).write_text(text, encoding="utf-8")
-    for name, chart in charts.draw(results).items():
+    if not runs.faults:
+        return
+    for name, chart in charts.draw(runs.faults).items():
         (repository / name).parent.mkdir(exist_ok=True)
         (repository / name).write_text(chart, encoding="utf-8")
 
 
-def blocks(results: Results, workers: Results | None) -> dict[str, dict[str, str]]:
-    """Return the generated text, by page and marker. `workers` is the separate run of that scenario."""
+def blocks(runs: Runs) -> dict[str, dict[str, str]]:
+    """Return the generated text, by page and marker."""
+    results, faults, workers = runs
     return {
-        README: {"overview": _overview(results, workers)},
+        README: {"overview": _overview(runs)},
         BENCHMARKS: {
-            "conclusion": _conclusion(results),
-            "timeouts": _timeouts(results),
-            "faults": _faults(results),
+            "conclusion": _conclusion(runs),
+            "timeouts": _timeouts(faults) if faults else "Not measured.",
+            "faults": _faults(faults) if faults else "Not measured.",
             "speed": _speed(results),
             "routing": _etcd_routing(results),
             "regions": _regions(results),
@@ -66,37 +76,56 @@ def blocks(results: Results, workers: Results | None) -> dict[str, dict[str, str
             "others": _other_systems(results),
             "workers": _workers(workers) if workers else "Not measured.",
             "run": _describe_run(results),
+            "fault-run": _describe_fault_run(faults) if faults else "Not measured.",
             "fault-list": _describe_faults(),
         },
     }
 
 
-def _overview(results: Results, workers: Results | None) -> str:
+def _overview(runs: Runs) -> str:
     """Return a table that needs no key: each figure has its unit, and the outcomes are words."""
-    rows, rounds = _overview_rows(results, published.OVERVIEW)
-    remark = ""
-    if workers:
-        more_rows, more_rounds = _overview_rows(workers, published.WORKERS_OVERVIEW)
-        rows += more_rows
-        if more_rows:
-            conditions = _describe_conditions(workers, more_rounds, LEADER_ETCD)
-            remark = f"\n*The rows for workers are from a run of their own: {conditions}.*"
+    fault_rows, fault_rounds = _overview_rows(runs.faults, published.FAULTS_OVERVIEW)
+    rows, rounds = _overview_rows(runs.main, published.OVERVIEW)
+    worker_rows, worker_rounds = _overview_rows(runs.workers, published.WORKERS_OVERVIEW)
     head = ["", "paxoskv's Python client", "Verdict for Paxos mode", "Paxos mode", "Raft mode", "etcd, Go client"]
-    table = report.table(head, rows, text_columns=3)
-    return _captioned(results, table, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms under faults") + remark
+    table = report.table(head, [*fault_rows, *rows, *worker_rows], text_columns=3)
+    return (
+        _captioned(runs.main, table, rounds)
+        + _caption_faults(runs.faults, fault_rounds)
+        + _caption_separate_run(published.WORKERS, runs.workers, worker_rounds)
+    )
 
 
-def _overview_rows(results: Results, wanted: Iterable[Row]) -> tuple[list[list[str]], list[int]]:
+def _caption_separate_run(rows: str, results: Results | None, rounds: Sequence[int], remark: str = "") -> str:
+    """Return a further line for the caption of a table that has rows from this run."""
+    if not results or not rounds:
+        return ""
+    return f"\n*The rows for {rows} are from a run of their own: {_describe_conditions(results, rounds, remark)}.*"
+
+
+def _caption_faults(results: Results | None, rounds: Sequence[int]) -> str:
+    return _caption_separate_run("a faulty node", results, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms")
+
+
+def _lines(results: Results | None, wanted: Iterable[Row]) -> list[Line]:
+    return [line for row in wanted if results and (line := row.line(results))]
+
+
+def _compared_rounds(lines: Iterable[Line]) -> list[int]:
+    return [each.rounds for line in lines for each in line.against if each]
+
+
+def _overview_rows(results: Results | None, wanted: Iterable[Row]) -> tuple[list[list[str]], list[int]]:
     """Return the cells of the rows that were measured, and the number of rounds behind each comparison."""
     rows, rounds = [], []
     for row in wanted:
-        if line := row.line(results):
+        if results and (line := row.line(results)):
             unit = " ms" if row.figure.better == "lower" else ""
             medians = [line.main.paxos, *[each and each.rival for each in line.against]]
             cells = ["not measured" if each is None else format_number(each) + unit for each in medians]
             remark = " (disturbed rounds)" if any(each and each.is_disturbed for each in line.against) else ""
             rows.append([row.figure.title, row.client, _describe_outcomes(line) + remark, *cells])
-            rounds += [each.rounds for each in line.against if each]
+            rounds += _compared_rounds([line])
     return rows, rounds
 
 
@@ -108,11 +137,12 @@ def _describe_outcomes(line: Line) -> str:
     return ", ".join([f"{word} {rival}" for rival, word in words.items()])
 
 
-def _conclusion(results: Results) -> str:
-    lines = [line for row in published.CONCLUSION if (line := row.line(results))]
+def _conclusion(runs: Runs) -> str:
+    results = runs.main
+    fault_lines, lines = _lines(runs.faults, published.FAULTS_CONCLUSION), _lines(results, published.CONCLUSION)
     if scale_out := conclusion.scale_out(results, (PAXOS, SPREAD), published.RAFT_ROUTINGS):
         lines.append(Line(scale_out.group, scale_out.title, [scale_out.main, None]))
-    rows = conclusion.rows(lines)
+    rows = conclusion.rows([*fault_lines, *lines])
     writes = published.OVERWRITES
     raft, etcd = (writes.figure.series(results, each) for each in (writes.raft, writes.etcd))
     if (lead := writes.figure.compare(raft, etcd)) and lead.advantage and lead.outcome == "wins":
@@ -122,8 +152,8 @@ def _conclusion(results: Results) -> str:
         rows.append(["" if scale_out else conclusion.NOT_THE_CAUSE, title, *medians, "", factor])
     head = [*conclusion.HEAD[:-1], "etcd", "Advantage over Raft mode", "Over etcd"]
     table = report.table(head, [[row[0] and f"**{row[0]}**", *row[1:]] for row in rows], text_columns=2)
-    rounds = [each.rounds for line in lines for each in line.against if each]
-    return _captioned(results, table, rounds, f"; election timeouts of {FAST_TIMEOUT_MS} ms under faults")
+    captioned = _captioned(results, table, _compared_rounds(lines))
+    return captioned + _caption_faults(runs.faults, _compared_rounds(fault_lines))
 
 
 def _timeouts(results: Results) -> str:
@@ -316,26 +346,37 @@ def _workers(results: Results) -> str:
     versions = {name: each for system in results.about["systems"].values() for name, each in system["versions"].items()}
     others = ", ".join(f"{name} {each}" for name, each in versions.items() if name not in ("paxoskv", "etcd"))
     caption = (
-        f"*{_describe_conditions(results, rounds, LEADER_ETCD)}. Samples last {results.about['options']['seconds']:g} "
+        f"*{_describe_conditions(results, rounds)}. Samples last {results.about['options']['seconds']:g} "
         f"s, on Python {results.about['machine']['python']}. Other versions: {others}.* "
-        f"The [raw results]({_RAW_RESULTS.with_name('workers.json')}) have every trial, and the commit."
+        f"{_link_raw_results(published.WORKERS)}"
     )
-    return "\n\n".join([*tables, caption, *_caveats(results, [published.WORKERS])])
+    return "\n\n".join([*tables, caption, *_caveats(results)])
 
 
-def _caveats(results: Results, scenarios: Iterable[str]) -> list[str]:
+def _link_raw_results(name: str) -> str:
+    return f"The [raw results](../comparison/results/{name}.json) have every trial, and the commit that was measured."
+
+
+def _caveats(results: Results) -> list[str]:
     # A failed load process reports several lines of its log. The raw results keep them.
     problems = [re.sub(r"\{.*\} / ", "", each) for each in content.problems(results)]
     caveats = [*content.warnings(results), *problems, *_describe_past_failures(results)]
+    scenarios = results.about["options"]["scenarios"]
     caveats += [f"`{name}`: {text}" for name in scenarios for text in content.failed_calls(results, name)]
     return [f"> {' '.join(each.split())}" for each in caveats]
 
 
 def _describe_run(results: Results) -> str:
-    source = f"The [raw results]({_RAW_RESULTS}) have every trial, and the commit that was measured."
-    run = f"{content.describe_run(results, names_build=False)} {source}"
-    parts = [*_caveats(results, published.SCENARIOS), run, _describe_spread(results), verdict.RULE]
+    run = f"{content.describe_run(results, names_build=False)} {_link_raw_results('results')}"
+    parts = [*_caveats(results), run, _describe_spread(results), verdict.RULE]
     return "\n\n".join(filter(None, parts))
+
+
+def _describe_fault_run(results: Results) -> str:
+    machine = results.about["machine"]
+    run = f"The faults ran on Python {machine['python']}, and an fdatasync took {machine['fdatasync_ms']:g} ms."
+    text = f"{run} {content.describe_drift(results)}{_link_raw_results(published.FAULTS)}"
+    return "\n\n".join([text, *_caveats(results)])
 
 
 def _describe_past_failures(results: Results) -> list[str]:
@@ -370,7 +411,7 @@ def _rounds(results: Results, rows: Iterable[Row]) -> list[int]:
     return [len(_shown_values(results, row, [system])) for row in rows for system in row.systems]
 
 
-def _captioned(results: Results, table: str, rounds: Iterable[int], remark: str = "") -> str:
+def _captioned(results: Results, table: str, rounds: Iterable[int]) -> str:
     """Add a line that names the versions, the machine and the rounds that were measured."""
     if not (counts := set(rounds) - {0}):
         return "Not measured."
@@ -379,13 +420,14 @@ def _captioned(results: Results, table: str, rounds: Iterable[int], remark: str 
         if _LEADER_ONLY in table
         else ""
     )
-    return f"{table}\n\n*{_describe_conditions(results, counts, ETCD if 'etcd' in table else '', remark)}.{legend}*"
+    return f"{table}\n\n*{_describe_conditions(results, counts, names_etcd='etcd' in table)}.{legend}*"
 
 
-def _describe_conditions(results: Results, rounds: Iterable[int], etcd: str, remark: str = "") -> str:
-    """Name the versions, the machine and the rounds. `etcd` is the system that has etcd's version, if that matters."""
+def _describe_conditions(results: Results, rounds: Iterable[int], remark: str = "", *, names_etcd: bool = True) -> str:
+    """Name the versions, the machine and the rounds."""
     machine, counts = results.about["machine"], set(rounds) - {0}
-    etcd_version = f"; etcd {_version(results, etcd)}" if etcd in results.about["systems"] else ""
+    etcd = next((name for name in results.about["systems"] if name.startswith(ETCD)), None)
+    etcd_version = f"; etcd {_version(results, etcd)}" if etcd and names_etcd else ""
     count = " to ".join(map(str, sorted({min(counts), max(counts)})))
     return (
         f"paxoskv {_version(results, PAXOS)}, compiled{etcd_version}{remark}; "

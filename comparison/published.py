@@ -1,4 +1,4 @@
-"""What the published run measures: exactly the rows that docs/benchmarks.md and the README show."""
+"""What the published runs measure: exactly the rows that docs/benchmarks.md and the README show."""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -103,10 +103,13 @@ _SPREAD_LINKS: Final = _SLOW_LINKS._replace(paxos=(SPREAD,))
 _WRITES: Final = {"mix": "writes", "connections": "shared"}
 _ONE_CALL: Final = Row(conclusion.ONE_CALL._replace(point=_WRITES | {"clients": 1}), ROUNDS)
 
-CONCLUSION: Final = (
+FAULTS_CONCLUSION: Final = (
     _fault(conclusion.FROZEN.title, host_faults.FROZEN, "nobody_ms"),
     _fault(conclusion.THROTTLED.title, host_faults.THROTTLED, "p99_ms"),
     _fault(conclusion.KILLED.title, host_faults.KILLED, "nobody_ms"),
+)
+"""The first rows of the conclusion."""
+CONCLUSION: Final = (
     Row(conclusion.OWN_KEYS, ROUNDS, etcd=(ETCD,)),
     _SPREAD_LINKS.titled("A node's uplink is the limit, with `spread`: large puts/s"),
     _ONE_CALL,
@@ -118,9 +121,12 @@ CONCLUSION: Final = (
 )
 _UNCACHED: Final = Row(Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}))
 _TASKS: Final = "asyncio, 256 tasks in 4 processes"
+FAULTS_OVERVIEW: Final = (
+    FAULTS_CONCLUSION[0].titled("Pause in writes when a node freezes", "asyncio, 500 writes/s"),
+    FAULTS_CONCLUSION[1].titled("Write latency (p99) when one node is throttled", "asyncio, 500 writes/s"),
+)
+"""The first rows of the README's table."""
 OVERVIEW: Final = (
-    CONCLUSION[0].titled("Pause in writes when a node freezes", "asyncio, 500 writes/s"),
-    CONCLUSION[1].titled("Write latency (p99) when one node is throttled", "asyncio, 500 writes/s"),
     OVERWRITES.titled("Overwrites per second", _TASKS),
     _READS.titled("Reads per second", _TASKS),
     _TRANSACTIONS.titled("Two-key transactions per second", "asyncio, 64 tasks in 4 processes"),
@@ -203,18 +209,10 @@ ONE_PROCESS: Final = (
 
 ROWS: Final = (*CONCLUSION, *SPEED, *REGIONS, *FAR_LEADER, *SCALE_OUT, *ONE_PROCESS)
 _SWEPT: Final = tuple(name for by_timeout in SWEEP.values() for name in by_timeout.values())
-PARTS: Final = (
-    *(row.part(row.systems, row.rounds) for row in ROWS),
-    *(Part(fault.scenario, systems, ROUNDS, {}) for fault, systems in MATRIX.items()),
-    *(Part(fault.scenario, _SWEPT, ROUNDS, {}) for fault in (host_faults.FROZEN, *CONDITIONS)),
-)
-SCENARIOS: Final = tuple(dict.fromkeys(each.scenario for each in PARTS))
-SYSTEMS: Final = tuple(dict.fromkeys(system for each in PARTS for system in each.systems))
 
-# The scenario `workers` is published from a short run of its own, with its own file of results. It can therefore be
-# measured again after a change to the client, without the hours that the other scenarios take.
+FAULTS: Final = "faults"
+"""Stands for all scenarios `hosts-*`."""
 WORKERS: Final = workers.Workers.name
-WORKERS_SECONDS: Final = 1.5
 WORKERS_TITLES: Final = {
     PAXOS: "Paxos mode",
     RAFT: "Raft mode",
@@ -222,7 +220,7 @@ WORKERS_TITLES: Final = {
     "pyetcd": "etcd, Python client",
     "redis-py": "Redis, redis-py",
 }
-WORKERS_PART: Final = Part(WORKERS, tuple(WORKERS_TITLES), OTHER_ROUNDS, {})
+_WORKERS_PART: Final = Part(WORKERS, tuple(WORKERS_TITLES), OTHER_ROUNDS, {})
 
 
 def workers_row(title: str, count: int, op: str, pause_ms: int = 0, key: str = "ops_per_s") -> Row:
@@ -238,19 +236,54 @@ WORKERS_OVERVIEW: Final = (
 """The last rows of the README's table."""
 
 
-def parts_of(scenarios: Sequence[str]) -> Sequence[Part]:
-    """Return the plan of the published run that began with these scenarios."""
-    return (WORKERS_PART,) if list(scenarios) == [WORKERS] else PARTS
+class Run(NamedTuple):
+    """Samples that are taken on one machine and one commit, and have one file of results."""
+
+    name: str
+    parts: tuple[Part, ...]
+    rounds: int = ROUNDS
+    seconds: float = SECONDS
+
+    @property
+    def scenarios(self) -> tuple[str, ...]:
+        """The names of its scenarios."""
+        return tuple(dict.fromkeys(each.scenario for each in self.parts))
+
+    @property
+    def systems(self) -> tuple[str, ...]:
+        """The names of its systems."""
+        return tuple(dict.fromkeys(system for each in self.parts for system in each.systems))
+
+
+MAIN_RUN: Final = Run("main", tuple(row.part(row.systems, row.rounds) for row in ROWS))
+_FAULT_PARTS: Final = (
+    *(row.part(row.systems, row.rounds) for row in FAULTS_CONCLUSION),
+    *(Part(fault.scenario, systems, ROUNDS, {}) for fault, systems in MATRIX.items()),
+    *(Part(fault.scenario, _SWEPT, ROUNDS, {}) for fault in (host_faults.FROZEN, *CONDITIONS)),
+)
+SEPARATE_RUNS: Final = {
+    run.name: run for run in (Run(FAULTS, _FAULT_PARTS), Run(WORKERS, (_WORKERS_PART,), OTHER_ROUNDS, seconds=1.5))
+}
+"""No comparison spans two runs. Each can therefore be repeated alone, without the hours that all of them take."""
+
+
+def run_of(scenarios: Sequence[str]) -> Run:
+    """Return the separate run that has all these scenarios, or else the main run."""
+    return next((run for run in SEPARATE_RUNS.values() if scenarios and {*scenarios} <= {*run.scenarios}), MAIN_RUN)
 
 
 def further_round(results: Results) -> list[Part]:
     """Return one more round for each row with too few undisturbed ones, and each undecided row of the conclusion."""
-    rows = [row for row in ROWS if any(each.is_disturbed for each in row.comparisons(results))]
-    rows += [row for row in CONCLUSION if any(each.outcome == "undecided" for each in row.comparisons(results))]
+    rows = [row for row in (*FAULTS_CONCLUSION, *ROWS) if any(each.is_disturbed for each in row.comparisons(results))]
+    rows += [
+        row
+        for row in (*FAULTS_CONCLUSION, *CONCLUSION)
+        if any(each.outcome == "undecided" for each in row.comparisons(results))
+    ]
     rows += [row.paxos_row for row in rows if row.paxos_row]
     wanted = [row.part((*row.paxos, *row.raft, *row.etcd), row.rounds) for row in rows]
     if any(each.is_disturbed for row in WORKERS_OVERVIEW for each in row.comparisons(results)):
-        wanted.append(WORKERS_PART)
+        wanted.append(_WORKERS_PART)
     parts = []
     for part in wanted:
         # A round that is done has taken all its samples, so the next one must have a new number.

@@ -93,7 +93,7 @@ def _forget_unfinished_further_rounds(results: Results) -> None:
     """A further round is not resumed. If its figure is still undecided, the run starts a new one."""
     planned = {
         name_trial(part.scenario, system, repeat)
-        for part in published.parts_of(results.about["options"]["scenarios"])
+        for part in published.run_of(results.about["options"]["scenarios"]).parts
         for system in part.systems
         for repeat in range(part.rounds)
     }

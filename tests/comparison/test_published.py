@@ -130,8 +130,13 @@ def checkout(tmp_path, monkeypatch):
         shutil.copy(REPOSITORY / page, root / page)
     monkeypatch.setattr(command, "HERE", root / "comparison")
     monkeypatch.setattr(command, "RESULTS", tmp_path / "out.json")
-    monkeypatch.setattr(command, "WORKERS_RESULTS", tmp_path / "workers.json")
     return root
+
+
+def run_separately(name, folder, *arguments):
+    """Take a separate run into its default file. The fixture `run` must have been called, to prepare the systems."""
+    options = ["--dir", str(folder), "--scenario", name, *arguments]
+    return CliRunner().invoke(command.main, options, catch_exceptions=False).exit_code
 
 
 def only_hot_key(run, hot_rates):
@@ -139,11 +144,14 @@ def only_hot_key(run, hot_rates):
     return run(hot_rates, "--resume", "--scenario", "hot-key")
 
 
-def test_the_published_run_measures_every_figure_and_updates_both_pages(run, checkout):
+def test_the_published_run_measures_every_figure_and_updates_both_pages(run, checkout, tmp_path):
     code, results = run([50] * published.ROUNDS)
-    assert code == 0
-    for row in published.ROWS:
-        assert all(len(row.figure.series(results, [system]).by_round) >= row.rounds for system in row.systems), row
+    assert (code, run_separately("faults", tmp_path)) == (0, 0)
+    faults = Results.load(tmp_path / "faults.json")
+    for found, rows in ((results, published.ROWS), (faults, published.FAULTS_CONCLUSION)):
+        for row in rows:
+            assert all(len(row.figure.series(found, [system]).by_round) >= row.rounds for system in row.systems), row
+    assert not {each["scenario"] for each in results.records} & {each["scenario"] for each in faults.records}
     readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
     assert "when a node freezes | asyncio, 500 writes/s | ahead of both | 30 ms | 150 ms | 120 ms |" in readme
     reads = "| Reads per second | asyncio, 256 tasks in 4 processes |"
@@ -169,9 +177,8 @@ def test_workers_are_published_from_their_own_run_and_change_no_other_figure(run
     assert "pre-fork workers |" not in before[0]
     describe = machine.describe
     monkeypatch.setattr(machine, "describe", lambda folder: describe(folder) | {"model": "another processor"})
-    places = ["--dir", str(tmp_path), "--scenario", "workers"]
-    assert CliRunner().invoke(command.main, [*places, "--minutes", "0"]).exit_code == command.NOTHING
-    assert CliRunner().invoke(command.main, [*places, "--resume"], catch_exceptions=False).exit_code == 0
+    assert run_separately("workers", tmp_path, "--minutes", "0") == command.NOTHING
+    assert run_separately("workers", tmp_path, "--resume") == 0
 
     assert len(Results.load(tmp_path / "workers.json").records) == 12 * 5 * published.OTHER_ROUNDS
     assert Results.load(tmp_path / "out.json") == main_run
@@ -187,9 +194,38 @@ def test_workers_are_published_from_their_own_run_and_change_no_other_figure(run
     assert [(checkout / page).read_text() for page in PAGES] == after
 
 
-def test_the_published_run_does_not_take_workers_into_its_own_results(run):
+def test_faults_from_another_machine_get_their_own_captions(run, checkout, tmp_path, monkeypatch):
+    shutil.copy(REPOSITORY / "comparison/results/results.json", tmp_path / "out.json")
+    run([], "--render")
+    before = [(checkout / page).read_text() for page in PAGES]
+    describe = machine.describe
+    monkeypatch.setattr(machine, "describe", lambda folder: describe(folder) | {"model": "another processor"})
+    assert run_separately("faults", tmp_path, "--minutes", "0") == command.NOTHING
+    assert run_separately("hosts-frozen", tmp_path, "--resume") == command.PARTIAL
+    assert run_separately("faults", tmp_path, "--resume") == 0
+
+    for page, old in zip(PAGES, before, strict=True):
+        new = (checkout / page).read_text()
+        assert "another processor" not in old
+        assert {line for line in old.splitlines() if line.startswith("*paxoskv")} <= set(new.splitlines())
+        [caption] = [line for line in new.splitlines() if line.startswith("*The rows for a faulty node")]
+        assert "etcd 3.5; election timeouts of 100 ms" in caption
+        assert "another processor; medians of 5 rounds" in caption
+
+
+@pytest.mark.parametrize("source", ["comparison/results/workers.json", "tests/comparison/recorded.json"])
+def test_other_results_in_the_file_of_the_faults_leave_the_pages_alone(checkout, tmp_path, source):
+    shutil.copy(REPOSITORY / "comparison/results/results.json", tmp_path / "out.json")
+    shutil.copy(REPOSITORY / source, tmp_path / "faults.json")
+    result = CliRunner().invoke(command.main, ["--render"], catch_exceptions=False)
+    assert (result.exit_code, "faults.json is not from its published run" in result.output) == (1, True)
+    assert all((checkout / page).read_text() == (REPOSITORY / page).read_text() for page in PAGES)
+
+
+@pytest.mark.parametrize("name", published.SEPARATE_RUNS)
+def test_the_main_run_does_not_take_a_separate_run_into_its_own_results(run, name):
     before = only_hot_key(run, [50] * 5)[1]
-    code, after = run([], "--resume", "--scenario", "workers")
+    code, after = run([], "--resume", "--scenario", name)
     assert (code, after.about) == (click.UsageError.exit_code, before.about)
 
 
@@ -240,17 +276,22 @@ def test_an_undecided_headline_figure_gets_further_rounds_even_after_one_fails(r
 
 @pytest.mark.parametrize(
     ("arguments", "rows"),
-    [((), published.ROWS), (("--scenario", "workers"), published.WORKERS_OVERVIEW)],
-    ids=["main", "workers"],
+    [
+        ((), published.ROWS),
+        (("--scenario", "faults"), published.FAULTS_CONCLUSION),
+        (("--scenario", "workers"), published.WORKERS_OVERVIEW),
+    ],
+    ids=["main", "faults", "workers"],
 )
 def test_a_disturbed_round_is_replaced_where_it_would_cost_a_verdict(run, monkeypatch, arguments, rows):
+    last_disturbed = 1 + min(row.rounds for row in rows) - published.OTHER_ROUNDS
     run_trial = runner._run_trial
 
-    def disturb_second_round(plan, results, step, *rest):
+    def disturb_early_rounds(plan, results, step, *rest):
         run_trial(plan, results, step, *rest)
-        results.done[-1]["other_cpu_share"] = 0.7 * (step.repeat == 1)
+        results.done[-1]["other_cpu_share"] = 0.7 * (1 <= step.repeat <= last_disturbed)
 
-    monkeypatch.setattr(runner, "_run_trial", disturb_second_round)
+    monkeypatch.setattr(runner, "_run_trial", disturb_early_rounds)
     results = run([50] * published.ROUNDS, *arguments)[1]
     assert min(each.undisturbed_rounds for row in rows for each in row.comparisons(results)) == 3
 
@@ -352,11 +393,8 @@ def test_the_published_run_does_not_resume_on_other_code(run, monkeypatch):
 
 
 def test_a_long_pause_shows_when_keepalive_ends_the_errors(run, monkeypatch):
-    monkeypatch.setattr(published, "PARTS", [Part("failure", ["etcd-keepalive"], 1, {"fault": LONG_PAUSE})])
-    monkeypatch.setattr(
-        command, "_PUBLISHED", command._PUBLISHED._replace(systems=["etcd-keepalive"], scenarios=["failure"])
-    )
-    monkeypatch.setattr(published, "SCENARIOS", ["failure"])
+    part = Part("failure", ["etcd-keepalive"], 1, {"fault": LONG_PAUSE})
+    monkeypatch.setattr(published, "MAIN_RUN", published.Run("main", (part,)))
     notes = command.SCENARIOS["failure"].notes(run([])[1])
     assert "'etcd, keepalive' failed after 11 s" in " ".join(notes)
 

@@ -7,17 +7,16 @@ import pytest
 from click.testing import CliRunner
 from harness.manual import REPOSITORY, assert_generated
 
-from comparison import charts, headline, published
-from comparison.__main__ import RESULTS, WORKERS_RESULTS, load_published, main
+from comparison import charts, headline
+from comparison.__main__ import RESULTS, load_published, main, published_files
 from paxoskv.tools.compare.results import Results
 
-PLANS = {RESULTS: published.PARTS, WORKERS_RESULTS: [published.WORKERS_PART]}
+PLANS = published_files()
 
 
-# Without the workers' results, the pages have no figures for them, which the next test checks.
-@pytest.mark.parametrize("path", [RESULTS, *filter(Path.exists, [WORKERS_RESULTS])], ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", PLANS, ids=lambda path: path.stem)
 def test_the_published_run_is_complete_and_measured_one_committed_package(path):
-    results, parts = Results.load(path), PLANS[path]
+    results, parts = Results.load(path), PLANS[path].parts
     assert headline.is_publishable(results)
     assert (results.complete, results.skipped) == (True, [])
     for run in (results.about, *results.about.get("resumed", ())):
@@ -30,11 +29,11 @@ def test_the_published_run_is_complete_and_measured_one_committed_package(path):
 
 
 def test_the_published_files_match_the_raw_results():
-    results, workers = load_published()
-    for page, blocks in headline.blocks(results, workers).items():
+    runs = load_published()
+    for page, blocks in headline.blocks(runs).items():
         for name, text in blocks.items():
             assert_generated(page, name, text)
-    for name, chart in charts.draw(results).items():
+    for name, chart in charts.draw(runs.faults).items():
         assert (REPOSITORY / name).read_text() == chart, "run python -m comparison --render"
 
 
