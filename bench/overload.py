@@ -90,11 +90,11 @@ def summarize(steady: Measurement, spike: Measurement, spike_s: float, capacity:
     slow_ms = 2 * max(timeline["slowest_ms"][:begin], default=0.0)
     by_start = zip(timeline["slowest_ms"][end:], timeline["failed"][end:], strict=True)
     abnormal = [index + 1 for index, (slowest_ms, failed) in enumerate(by_start) if failed or slowest_ms > slow_ms]
-    calls = _SPIKE_TIMES * capacity * spike_s
 
     outcomes = Counter[str]()
     for error, count in [*steady["errors"].items(), *spike["errors"].items()]:
         outcomes[_outcome_of(error)] += count
+    calls = max(steady["operations"] + spike["operations"] + outcomes.total(), 1)
     return {
         "capacity per s": capacity,
         "goodput": successes / spike_s / capacity,
@@ -123,9 +123,9 @@ def present(figures: Figures) -> None:
     """Print one table for each quantity."""
     show(figures, "Capacity of the throttled cluster (writes per second)", "capacity per s", 0)
     show(figures, "Goodput during the spike, over the capacity", "goodput", 2)
-    show(figures, "Unknown outcomes (% of the spike's calls)", "unknown %")
-    show(figures, "Refused as overloaded (% of the spike's calls)", "refused %")
-    show(figures, "Not sent, or failed with another definite error (% of the spike's calls)", "other %")
+    show(figures, "Unknown outcomes (% of all calls)", "unknown %")
+    show(figures, "Refused as overloaded (% of all calls)", "refused %")
+    show(figures, "Not sent, or failed with another definite error (% of all calls)", "other %")
     show(figures, "Time until the latency is normal again (s)", "recovery s")
 
 

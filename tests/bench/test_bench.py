@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from bench import clusters, locks
+from bench import clusters, locks, overload
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.scenario import Pace
 
@@ -154,6 +154,25 @@ def test_the_memory_benchmark_reports_the_peak_and_the_rule_for_each_mode(tmp_pa
     run("bench.memory", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert [list(row) for row in figures.values()] == [["peak", "rule"]] * 2
+
+
+def test_failures_after_a_spike_count_as_a_share_of_all_calls() -> None:
+    def client(began_unix: float, ok: list[int], failed: list[int], errors: dict[str, int]) -> dict:
+        timeline = {"bin_ms": 1000, "ok": ok, "failed": failed, "slowest_ms": [1.0] * len(ok)}
+        return {"began_unix": began_unix, "operations": sum(ok), "errors": errors, "timeline": timeline}
+
+    steady = client(0.0, [50, 10, 0, 0], [0, 40, 50, 50], {"deadline exceeded": 140})
+    spike = client(1.0, [10], [240], {"deadline exceeded": 195, "too many requests": 45})
+    assert overload.summarize(steady, spike, spike_s=1.0, capacity=100.0) == pytest.approx(
+        {
+            "capacity per s": 100,
+            "goodput": 0.2,
+            "unknown %": 100 * 335 / 450,
+            "refused %": 10,
+            "other %": 0,
+            "recovery s": 2,
+        }
+    )
 
 
 def test_a_waiter_that_retakes_a_lock_overtakes_the_others_and_hands_nothing_over() -> None:
