@@ -199,11 +199,14 @@ class Host:
 
 
 class InProcessWorker:
-    """Evaluates at once. Starting a worker process can take longer than a command's deadline on a loaded machine."""
+    """Evaluates at once. Starting a worker process can take longer than a command's deadline on a loaded machine.
+
+    Its CPU clock stands still, so that the machine's speed does not decide where a batch ends.
+    """
 
     def evaluate(self, request):
         future = asyncio.get_running_loop().create_future()
-        future.set_result(respond(request))
+        future.set_result(respond(request, cpu_time=lambda: 0))
         return future
 
     async def close(self):
