@@ -162,6 +162,12 @@ def test_large_replies_end_a_batch():
     assert len(respond(Request({b"k": KeyCopy(bytes(MIB), 0, 0)}, programs, 1, MIB), lambda: 0).replies) == 1
 
 
+def test_a_batch_ends_after_20_ms_of_cpu_time():
+    programs = [Program([[b"GET", b"k"]], 2, [b"k"])] * 10
+    cpu_time = iter([5.0, 5.01, 5.019, 5.021, *[5.03] * 7]).__next__
+    assert len(respond(Request({b"k": KeyCopy(b"v", 0, 0)}, programs, 1, MIB), cpu_time).replies) == 3
+
+
 def shared(count):
     return f"local s, t = ('x'):rep(1e6), {{}} for i = 1, {count} do t[i] = s end "
 
