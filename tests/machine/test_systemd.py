@@ -153,6 +153,7 @@ def test_a_stop_is_clean_and_finishes_the_scripts_in_flight(machine):
     machine.run("systemctl start paxoskv")
 
     assert state == ("inactive", "success", "0")
+    assert [reply for reply in replies[:earlier] if "worker" in str(reply) and "is busy" not in str(reply)] == []
     assert [reply for reply in replies[earlier:] if "worker" in str(reply)] == []
     assert int(wait_for_reply("GET", "counter")) >= max(reply for reply in replies if isinstance(reply, int))
 
