@@ -94,6 +94,7 @@ def summarize(steady: Measurement, spike: Measurement, spike_s: float, capacity:
     outcomes = Counter[str]()
     for error, count in [*steady["errors"].items(), *spike["errors"].items()]:
         outcomes[_outcome_of(error)] += count
+    # The load generators count a late failure, but no success after their window. So the shares are slightly high.
     calls = max(steady["operations"] + spike["operations"] + outcomes.total(), 1)
     return {
         "capacity per s": capacity,
